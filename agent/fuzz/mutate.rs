@@ -73,7 +73,7 @@ fn time_based_seed() -> [u8; 16] {
 
 /// Calls `check` with mutated inputs from `corpus`. By default these are the same 2,000 inputs in every run;
 /// `PRIMACY_FUZZ_CASES` selects that many random ones instead.
-pub fn fuzz(corpus: &[&str], check: impl Fn(&[u8])) {
+pub(crate) fn fuzz(corpus: &[&str], check: impl Fn(&[u8])) {
     let requested =
         std::env::var("PRIMACY_FUZZ_CASES").ok().map(|text| text.parse().expect("a number of cases"));
     let rng = match requested {

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 ///
 /// The port is outside the range from which the kernel serves outgoing connections and `bind` with port 0. An abstract
 /// socket that is named after it excludes the other tests, whichever process and user runs them.
-pub fn reserve_port() -> u16 {
+pub(crate) fn reserve_port() -> u16 {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut bounds = range.split_whitespace().filter_map(|bound| bound.parse().ok());
     let ephemeral = bounds.next().unwrap_or(32_768)..=bounds.next().unwrap_or(60_999);

@@ -35,7 +35,7 @@ const WITHIN_LIMITS: &str = "the search stays within its limits";
 const LIMIT_INTERVAL: usize = 256;
 
 /// Implements stateright's [`Model`] for a world.
-pub struct Adapter {
+pub(crate) struct Adapter {
     search: Search,
     first: World,
     invariants: Vec<&'static Invariant>,
@@ -58,7 +58,7 @@ pub struct Adapter {
 
 /// The failure of an `always` property.
 #[derive(Clone)]
-pub enum Stop {
+pub(crate) enum Stop {
     /// The invariant with this ID is violated.
     Violation(&'static str, String),
     /// The search has reached this limit.
@@ -67,7 +67,7 @@ pub enum Stop {
 
 /// A state of the stateright model.
 #[derive(Clone, PartialEq, Hash)]
-pub enum State {
+pub(crate) enum State {
     /// A world in canonical form.
     World(Box<World>, Lookahead),
     /// A node's assertion failed. This state has no successors.
@@ -79,7 +79,7 @@ pub enum State {
 ///
 /// This is a cache, and no part of the state's identity.
 #[derive(Default)]
-pub struct Lookahead(OnceLock<Box<Steps>>);
+pub(crate) struct Lookahead(OnceLock<Box<Steps>>);
 
 struct Steps {
     /// The result of [`reached_by`](crate::worlds::WorldSpec::reached_by) for all steps together.
@@ -137,7 +137,7 @@ impl fmt::Debug for State {
 
 impl Adapter {
     /// The model for a search from `first` that ends with the first failure.
-    pub fn new(search: Search, first: World) -> Adapter {
+    pub(crate) fn new(search: Search, first: World) -> Adapter {
         Adapter {
             search,
             first,
@@ -154,7 +154,7 @@ impl Adapter {
     }
 
     /// The model for the Explorer, in which a property's value depends only on the state.
-    pub fn for_explorer(search: Search) -> Adapter {
+    pub(crate) fn for_explorer(search: Search) -> Adapter {
         Adapter { first_only: false, ..Adapter::new(search, search.spec.initial_state()) }
     }
 

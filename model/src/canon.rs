@@ -51,7 +51,7 @@ const NEVER: u64 = 10_000;
 const NEWEST: u64 = 1_000;
 
 /// Rewrites a world into its canonical form.
-pub fn canonicalise(world: &mut World) {
+pub(crate) fn canonicalise(world: &mut World) {
     let mut revisions = Revisions::default();
     walk(world, &mut revisions);
     let mut names = Names::new(world, revisions);
@@ -60,7 +60,7 @@ pub fn canonicalise(world: &mut World) {
 }
 
 /// The hash that identifies a canonical world.
-pub fn fingerprint(world: &World) -> u64 {
+pub(crate) fn fingerprint(world: &World) -> u64 {
     number(world)
 }
 

@@ -34,7 +34,7 @@ const LIVENESS_INTERVAL: u64 = 100;
 const LARGE: usize = 300_000;
 
 /// A `check` command whose input is valid.
-pub struct Check {
+pub(crate) struct Check {
     options: CheckOptions,
     worlds: Vec<&'static WorldSpec>,
     cluster: Option<Cluster>,
@@ -49,7 +49,7 @@ impl Check {
     ///
     /// # Errors
     /// A world is unknown, a cluster's file is invalid, or the results would have no place.
-    pub fn new(mut options: CheckOptions) -> Result<Check> {
+    pub(crate) fn new(mut options: CheckOptions) -> Result<Check> {
         options.require.sort_unstable();
         options.require.dedup();
         if options.require.is_empty() {
@@ -106,7 +106,7 @@ impl Check {
     ///
     /// # Errors
     /// A result cannot be written.
-    pub fn run(self, stdout: &mut dyn Write) -> Result<Verdict> {
+    pub(crate) fn run(self, stdout: &mut dyn Write) -> Result<Verdict> {
         if self.options.first {
             return self.find_first(stdout);
         }

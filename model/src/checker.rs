@@ -15,7 +15,7 @@ mod tests;
 /// A search algorithm. Both visit the same states and check the same properties.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Checker {
+pub(crate) enum Checker {
     /// stateright's breadth-first search.
     #[default]
     Stateright,
@@ -25,7 +25,7 @@ pub enum Checker {
 
 impl Checker {
     /// Explores a world until it is exhausted, a property fails, or a limit is reached.
-    pub fn explore(self, search: &Search) -> Outcome {
+    pub(crate) fn explore(self, search: &Search) -> Outcome {
         match (catch_panic(|| search.spec.initial_state()), self) {
             (Ok(first), Checker::Stateright) => with_shortest_trace(search, &first),
             (Ok(first), Checker::Builtin) => search::explore(search, &first),

@@ -15,13 +15,13 @@ use std::path::PathBuf;
 /// Check every reachable state of small Primacy clusters, or prove the protocol for any size.
 #[derive(Parser)]
 #[command(name = "primacy-model", version)]
-pub struct Cli {
+pub(crate) struct Cli {
     #[command(subcommand)]
     pub command: Command,
 }
 
 #[derive(Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// List the worlds, with the question that each one checks and its limits.
     Worlds(Source),
     /// Explore worlds and check the invariants in every state.
@@ -46,14 +46,14 @@ pub enum Command {
 
 /// Selects the built-in worlds, or those of a user's cluster.
 #[derive(Args)]
-pub struct Source {
+pub(crate) struct Source {
     /// Derive the worlds from your cluster: a topology file, or the configuration files of all members.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     cluster: Vec<PathBuf>,
 }
 
 #[derive(Args)]
-pub struct CheckOptions {
+pub(crate) struct CheckOptions {
     /// World names; all except the long ones if omitted.
     pub worlds: Vec<String>,
     #[command(flatten)]
@@ -100,7 +100,7 @@ pub struct CheckOptions {
 }
 
 /// The worlds from which a command can choose.
-pub struct Worlds {
+pub(crate) struct Worlds {
     pub all: &'static [WorldSpec],
     /// The cluster from which they were derived.
     pub cluster: Option<Cluster>,
@@ -111,7 +111,7 @@ impl Source {
     ///
     /// # Errors
     /// A file is missing or invalid.
-    pub fn load(&self) -> Result<Worlds> {
+    pub(crate) fn load(&self) -> Result<Worlds> {
         if self.cluster.is_empty() {
             return Ok(Worlds { all: WORLDS, cluster: None });
         }
@@ -132,7 +132,7 @@ impl Worlds {
     ///
     /// # Errors
     /// There is none.
-    pub fn find(&self, name: &str) -> Result<&'static WorldSpec> {
+    pub(crate) fn find(&self, name: &str) -> Result<&'static WorldSpec> {
         let covers = |spec: &WorldSpec| {
             self.cluster.iter().flat_map(|it| cluster::outage_names(it, spec)).any(|outage| outage == name)
         };

@@ -11,7 +11,7 @@ const IN_CHECKOUT: &str = "model/states.txt";
 
 impl WorldSpec {
     /// The expected number of states; 0 if none is recorded.
-    pub fn states(&self) -> usize {
+    pub(crate) fn states(&self) -> usize {
         let recorded = COUNTS.lines().find_map(|line| count(line, self.name));
         recorded.filter(|_| self.members.is_empty()).unwrap_or(0)
     }
@@ -22,7 +22,7 @@ impl WorldSpec {
 ///
 /// # Errors
 /// There is neither.
-pub fn file(out: Option<&Path>, directory: &Path) -> Result<PathBuf> {
+pub(crate) fn file(out: Option<&Path>, directory: &Path) -> Result<PathBuf> {
     let in_checkout = || directory.ancestors().map(|it| it.join(IN_CHECKOUT)).find(|it| it.is_file());
     out.map(|out| out.join("states.txt")).or_else(in_checkout).with_context(|| {
         format!(
@@ -36,7 +36,7 @@ pub fn file(out: Option<&Path>, directory: &Path) -> Result<PathBuf> {
 ///
 /// # Errors
 /// The file cannot be read or written.
-pub fn write(file: &Path, world: &str, states: usize) -> Result<()> {
+pub(crate) fn write(file: &Path, world: &str, states: usize) -> Result<()> {
     let text = if file.exists() { std::fs::read_to_string(file) } else { Ok(COUNTS.to_owned()) };
     let written = text.and_then(|text| std::fs::write(file, with_count(&text, world, states)));
     written.with_context(|| format!("could not update {}", file.display()))

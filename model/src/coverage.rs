@@ -41,18 +41,18 @@ const REQUIRED: [&str; 31] = [
 
 /// A set of required roles and effects, to which several threads can add.
 #[derive(Debug, Default)]
-pub struct Coverage(AtomicU64);
+pub(crate) struct Coverage(AtomicU64);
 
 impl Coverage {
     /// Adds the roles and effects of one step.
-    pub fn record(&self, output: &StepOutput) {
+    pub(crate) fn record(&self, output: &StepOutput) {
         let labels = output.moves.iter().map(|(_, _, role)| role).chain(&output.effects);
         let positions = labels.filter_map(|label| REQUIRED.iter().position(|required| required == label));
         self.add_bits(positions.fold(0, |bits, at| bits | 1 << at));
     }
 
     /// Adds all members of another set.
-    pub fn add(&self, other: &Coverage) {
+    pub(crate) fn add(&self, other: &Coverage) {
         self.add_bits(other.0.load(Relaxed));
     }
 
@@ -64,7 +64,7 @@ impl Coverage {
     }
 
     /// The required roles and effects that have not occurred.
-    pub fn missing(&self) -> Vec<&'static str> {
+    pub(crate) fn missing(&self) -> Vec<&'static str> {
         let bits = self.0.load(Relaxed);
         (0..).zip(REQUIRED).filter(|(at, _)| bits & 1 << at == 0).map(|(_, label)| label).collect()
     }

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, TcpListener};
 ///
 /// # Errors
 /// The port is in use.
-pub fn serve(spec: &'static WorldSpec, port: u16) -> anyhow::Result<()> {
+pub(crate) fn serve(spec: &'static WorldSpec, port: u16) -> anyhow::Result<()> {
     let address = (Ipv4Addr::LOCALHOST, port);
     // Bind once first: the Explorer would panic instead of returning an error.
     drop(TcpListener::bind(address).with_context(|| format!("listen on port {port}"))?);

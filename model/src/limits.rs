@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 
 /// The limits at which a search stops without a verdict.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// The end of the time limit.
     pub deadline: Option<Instant>,
     /// The most resident memory of the process, in MiB.
@@ -28,7 +28,7 @@ pub struct Limits {
 /// A limit that a search has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Limit {
+pub(crate) enum Limit {
     Time,
     Memory,
     States,
@@ -42,7 +42,7 @@ impl Default for Limits {
 
 impl Limits {
     /// The limit that a search with this many states has reached, if any.
-    pub fn reached(&self, states: usize) -> Option<Limit> {
+    pub(crate) fn reached(&self, states: usize) -> Option<Limit> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             Some(Limit::Time)
         } else if self.memory_mib.is_some_and(|most| resident_mib().is_some_and(|used| used > most)) {
@@ -54,7 +54,7 @@ impl Limits {
 
     /// The limits for a search that starts now. The allocator may still hold the memory of a search that exceeded the
     /// limit, and the next search can reuse it.
-    pub fn for_next_search(self) -> Limits {
+    pub(crate) fn for_next_search(self) -> Limits {
         Limits { memory_mib: self.memory_mib.map(|most| most.max(resident_mib().unwrap_or(0))), ..self }
     }
 }
@@ -72,17 +72,17 @@ impl fmt::Display for Limit {
 }
 
 /// The resident memory of this process in MiB; `None` if the system does not report it.
-pub fn resident_mib() -> Option<u64> {
+pub(crate) fn resident_mib() -> Option<u64> {
     field_mib("/proc/self/status", "VmRSS:")
 }
 
 /// The peak resident memory of this process in MiB.
-pub fn peak_mib() -> Option<u64> {
+pub(crate) fn peak_mib() -> Option<u64> {
     field_mib("/proc/self/status", "VmHWM:")
 }
 
 /// The default memory limit in MiB: a share of the host's available memory, or of the container's limit if that is lower.
-pub fn default_memory_mib() -> Option<u64> {
+pub(crate) fn default_memory_mib() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let container = cgroup_limit_mib(Path::new("/sys/fs/cgroup"), &groups);
     let available = field_mib("/proc/meminfo", "MemAvailable:").into_iter().chain(container).min()?;

@@ -11,7 +11,7 @@ use primacy_sim::world::host::Message;
 use primacy_sim::world::{StepOutput, World};
 
 /// The invariant under which a failure of this check is reported.
-pub const ID: &str = "I16";
+pub(crate) const ID: &str = "I16";
 
 /// The number of steps after which a cluster is assumed never to recover. Clusters that do recover need far
 /// fewer.
@@ -26,7 +26,7 @@ const TRACE_LINES_MAX: usize = 200;
 
 /// How a cluster ends up without further faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// The cluster is permanently healthy after this many steps.
     Healthy(usize),
     /// The cluster makes no progress, and a node reports this reason for needing an operator.
@@ -37,12 +37,12 @@ pub enum End {
 ///
 /// # Errors
 /// The cluster does not recover, or an invariant is violated on the way.
-pub fn recovers(spec: &WorldSpec, state: &World) -> Result<End, String> {
+pub(crate) fn recovers(spec: &WorldSpec, state: &World) -> Result<End, String> {
     catch_panic(|| from(spec.without_bounds(state), &mut |_, _| ()))?
 }
 
 /// The trace of [`recovers`]: each event after the repair, with the nodes' reactions.
-pub fn trace(spec: &WorldSpec, state: &World) -> Vec<String> {
+pub(crate) fn trace(spec: &WorldSpec, state: &World) -> Vec<String> {
     let mut lines = vec!["all faults are repaired, and no further fault occurs".to_owned()];
     let mut observe = |event: &Event, output: &StepOutput| {
         lines.push(event.to_string());

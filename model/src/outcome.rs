@@ -7,11 +7,11 @@ use crate::worlds::WorldSpec;
 use primacy_sim::world::event::Event;
 
 /// The ID under which a node's failed assertion is reported.
-pub const ASSERTION: &str = "assertion";
+pub(crate) const ASSERTION: &str = "assertion";
 
 /// A search of one world.
 #[derive(Clone, Copy)]
-pub struct Search {
+pub(crate) struct Search {
     /// The world.
     pub spec: &'static WorldSpec,
     /// The number of threads; at least 1.
@@ -24,14 +24,14 @@ pub struct Search {
 
 impl Search {
     /// Whether liveness is checked from the state with this fingerprint.
-    pub fn samples(&self, fingerprint: u64) -> bool {
+    pub(crate) fn samples(&self, fingerprint: u64) -> bool {
         self.liveness_interval.is_some_and(|interval| fingerprint.is_multiple_of(interval))
     }
 }
 
 /// The result of a search. Every reachable state was explored if there is neither a limit nor a counterexample.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The number of distinct states.
     pub states: usize,
     /// The number of transitions.
@@ -52,14 +52,14 @@ pub struct Outcome {
 
 impl Outcome {
     /// The outcome of a search that has not found anything yet.
-    pub fn new(spec: &WorldSpec) -> Outcome {
+    pub(crate) fn new(spec: &WorldSpec) -> Outcome {
         Outcome { states: 1, reached: spec.situations().map(|_| None).collect(), ..Outcome::default() }
     }
 }
 
 /// A violation and the trace that leads to it.
 #[derive(Debug)]
-pub struct Counterexample {
+pub(crate) struct Counterexample {
     /// The invariant's ID, or [`ASSERTION`].
     pub id: &'static str,
     /// A description of the violation.
@@ -72,7 +72,7 @@ pub struct Counterexample {
 
 impl Counterexample {
     /// A violation that no shorter trace reaches.
-    pub fn shortest(id: &'static str, what: String, events: Vec<Event>) -> Counterexample {
+    pub(crate) fn shortest(id: &'static str, what: String, events: Vec<Event>) -> Counterexample {
         Counterexample { id, what, events, is_shortest: true }
     }
 }

@@ -30,13 +30,13 @@ enum End {
 }
 
 /// Whether a scenario can have the hosts and settings of this world.
-pub fn can_express(spec: &WorldSpec) -> bool {
+pub(crate) fn can_express(spec: &WorldSpec) -> bool {
     spec.hosts <= 3 && spec.members.is_empty()
 }
 
 /// The text of a file for `tests/scenarios`. The timing is approximate: a delayed message becomes a cut link,
 /// and clocks lose no ticks.
-pub fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
+pub(crate) fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
     let mut world = spec.initial_state();
     let (mut now, tick_ms) = (BEGIN_MS, TTL_MS / world.setup.configs[0].ttl.0.max(1));
     let mut open: Vec<Open> = Vec::new();

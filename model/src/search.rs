@@ -36,7 +36,7 @@ struct Expansion {
 type Seen = HashMap<u64, u64, ahash::RandomState>;
 
 /// Explores a world from `first` until it is exhausted, an invariant is violated, or a limit is reached.
-pub fn explore(search: &Search, first: &World) -> Outcome {
+pub(crate) fn explore(search: &Search, first: &World) -> Outcome {
     let (spec, root) = (search.spec, fingerprint(first));
     let (mut result, mut depth) = (Outcome::new(spec), 0);
     let mut seen = Seen::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4));

@@ -6,7 +6,7 @@ use primacy_sim::world::{StepOutput, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// One transition, as a goal's predicate sees it.
-pub struct Step<'a> {
+pub(crate) struct Step<'a> {
     /// The state before the event.
     pub before: &'a World,
     /// The event.
@@ -18,7 +18,7 @@ pub struct Step<'a> {
 }
 
 /// The result of applying an event.
-pub enum Next {
+pub(crate) enum Next {
     /// The successor state in canonical form, and the step's output.
     World(Box<World>, StepOutput),
     /// The event was not enabled.
@@ -29,7 +29,7 @@ pub enum Next {
 
 /// Applies an event to a clone of the world. The `simultaneous` faults follow in the same step, and do not count
 /// against the world's bounds.
-pub fn next(before: &World, event: &Event, simultaneous: &[Fault]) -> Next {
+pub(crate) fn next(before: &World, event: &Event, simultaneous: &[Fault]) -> Next {
     let step = || {
         let (mut after, mut output) = (Box::new(before.clone()), StepOutput::default());
         if !after.apply(event, &mut output) {
@@ -58,7 +58,7 @@ pub fn next(before: &World, event: &Event, simultaneous: &[Fault]) -> Next {
 }
 
 /// Calls `work` and turns a panic into its message.
-pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message").to_owned()

@@ -11,7 +11,7 @@ use primacy_sim::world::event::{Event, Site, name};
 use primacy_sim::world::host::{Envelope, Message};
 
 /// The numbered events of a counterexample with the nodes' reactions, followed by the final state of the hosts.
-pub fn lines(spec: &WorldSpec, counterexample: &Counterexample) -> Vec<String> {
+pub(crate) fn lines(spec: &WorldSpec, counterexample: &Counterexample) -> Vec<String> {
     let (mut world, mut lines) = (spec.initial_state(), Vec::new());
     for (number, event) in (1..).zip(&counterexample.events) {
         let Some((described, after)) = step(spec, &world, event) else { break };
@@ -30,7 +30,11 @@ pub fn lines(spec: &WorldSpec, counterexample: &Counterexample) -> Vec<String> {
 
 /// Describes one event and the nodes' reactions, and returns the next state unless an assertion fails. `None` if the event
 /// is not enabled.
-pub fn step(spec: &WorldSpec, before: &World, event: &Event) -> Option<(Vec<String>, Option<Box<World>>)> {
+pub(crate) fn step(
+    spec: &WorldSpec,
+    before: &World,
+    event: &Event,
+) -> Option<(Vec<String>, Option<Box<World>>)> {
     let mut lines = vec![describe(before, event)];
     lines.extend(spec.simultaneous(before, event).iter().map(|fault| format!("and {fault}")));
     let after = match spec.next(before, event) {

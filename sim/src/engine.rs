@@ -95,7 +95,7 @@ impl Engine {
     }
 
     /// The command that runs this seed again and prints its trace.
-    pub fn replay_command(self, seed: u64, plan: &Plan) -> String {
+    pub(crate) fn replay_command(self, seed: u64, plan: &Plan) -> String {
         let command = if self == Engine::World { "run" } else { "driver" };
         let length = match plan.length_ms {
             300_000 => String::new(),

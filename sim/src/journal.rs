@@ -65,7 +65,7 @@ impl ReplayReport {
     }
 
     /// One line for each replayed transition that no seeded run performs, followed by a summary line.
-    pub fn uncovered_transitions(&self) -> Vec<String> {
+    pub(crate) fn uncovered_transitions(&self) -> Vec<String> {
         let simulated = states::observed_transitions();
         let inputs: BTreeSet<_> = simulated.iter().map(|(role, input, _)| (*role, *input)).collect();
         let uncovered = self.moves.iter().filter(|(step, _)| !simulated.contains(*step));

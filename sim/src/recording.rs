@@ -111,7 +111,7 @@ impl Track {
 impl Lane {
     /// The periods before `end` in which PostgreSQL could acknowledge commits although its node held no valid
     /// lease.
-    pub fn writable_without_lease(&self, end: u64) -> Track {
+    pub(crate) fn writable_without_lease(&self, end: u64) -> Track {
         let mut items = Vec::new();
         for span in self.postgres.0.iter().filter(|span| span.kind == "writable") {
             let (mut from, to) = (span.from, span.to.min(end));
@@ -135,12 +135,12 @@ impl Recording {
     }
 
     /// Whether the recorded run should continue at time `now`.
-    pub fn continues_at(&self, now: u64) -> bool {
+    pub(crate) fn continues_at(&self, now: u64) -> bool {
         self.violation.as_ref().is_none_or(|(at, _)| now < at + AFTERMATH_US)
     }
 
     /// Adds a line to the trace.
-    pub fn add_line(&mut self, at: u64, place: Option<Site>, text: &str) {
+    pub(crate) fn add_line(&mut self, at: u64, place: Option<Site>, text: &str) {
         let fault = text.strip_prefix("  ! ");
         let event = text.split_once(' ').map_or(text, |(_, event)| event);
         self.told.push(TraceLine {
@@ -290,7 +290,7 @@ fn active_faults(world: &World, schedule: &Schedule, host: HostId) -> Vec<String
 }
 
 /// The lane in which an instantaneous event is marked. Events whose effect is drawn as a bar have none.
-pub fn marker_site(event: &Event) -> Option<Site> {
+pub(crate) fn marker_site(event: &Event) -> Option<Site> {
     match event {
         Event::GuardFires(host)
         | Event::LookFails(host)

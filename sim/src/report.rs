@@ -168,7 +168,7 @@ pub fn excused_share(counts: &Counts) -> String {
 }
 
 /// The minimum coverage of a sweep: each event label with its expected count per thousand seeds.
-pub const FLOORS: [(&str, u64); 31] = [
+pub(crate) const FLOORS: [(&str, u64); 31] = [
     ("takeover", 4_000),
     ("early failover", 220),
     ("WAL seal withdrawn", 25),

@@ -20,7 +20,7 @@ const SEGMENT: u64 = 4;
 
 /// The slots of all hosts.
 #[derive(Clone, Debug)]
-pub struct Retention {
+pub(crate) struct Retention {
     servers: Vec<Server>,
     rng: Rng,
     next_round: u64,
@@ -36,7 +36,7 @@ struct Server {
 
 impl Retention {
     /// No slots yet; the faults are drawn from `seed`.
-    pub fn new(seed: u64, hosts: usize) -> Retention {
+    pub(crate) fn new(seed: u64, hosts: usize) -> Retention {
         Retention {
             servers: vec![Server::default(); hosts],
             rng: Rng::new(seed.rotate_left(32)),
@@ -49,7 +49,7 @@ impl Retention {
     /// # Errors
     /// The invariant is violated.
     #[inline]
-    pub fn advance(&mut self, world: &World) -> Result<(), String> {
+    pub(crate) fn advance(&mut self, world: &World) -> Result<(), String> {
         if world.now < self.next_round { Ok(()) } else { self.run_due_round(world) }
     }
 

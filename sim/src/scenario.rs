@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 /// The seed of every scenario. It determines message delays and which member is the first primary.
-pub const SEED: u64 = 0;
+pub(crate) const SEED: u64 = 0;
 
 /// The result of running a scenario.
 pub struct ScenarioResult {
@@ -145,7 +145,7 @@ pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
 }
 
 /// Creates a run with the scenario's settings but none of its faults.
-pub fn new_run(scenario: &Scenario, with_trace: bool) -> Run {
+pub(crate) fn new_run(scenario: &Scenario, with_trace: bool) -> Run {
     Run::new(SEED, &plan_of(scenario), false, with_trace)
 }
 
@@ -158,7 +158,7 @@ fn plan_of(scenario: &Scenario) -> Plan {
 ///
 /// # Errors
 /// The fault is unknown, or names a role that no host has.
-pub fn apply_step(run: &mut Run, step: &Step) -> Result<()> {
+pub(crate) fn apply_step(run: &mut Run, step: &Step) -> Result<()> {
     let at = step.at_ms * 1_000;
     run.advance_to(at);
     let place = || format!("at {}s, {}", step.at_ms as f64 / 1e3, step.what);

@@ -68,12 +68,12 @@ impl Schedule {
     }
 
     /// The arrival time of the last watch event queued so far, in microseconds.
-    pub fn last_watch_delivery(&self) -> u64 {
+    pub(crate) fn last_watch_delivery(&self) -> u64 {
         self.watch_arrivals.iter().copied().max().unwrap_or(0)
     }
 
     /// The time of the next event, in microseconds.
-    pub fn next_at(&self) -> Option<u64> {
+    pub(crate) fn next_at(&self) -> Option<u64> {
         self.queue.last().map(|(at, _)| *at)
     }
 
@@ -211,7 +211,7 @@ impl Schedule {
     }
 
     /// The maximum delay of an agent's timer, in microseconds.
-    pub fn max_lateness(&self) -> u64 {
+    pub(crate) fn max_lateness(&self) -> u64 {
         100 + self.knobs.late_ms * 1_000
     }
 
@@ -279,7 +279,7 @@ impl Schedule {
 
     /// Whether messages are blocked at time `now`: from this host to the store, and from the store to this
     /// host.
-    pub fn store_blackout(&self, host: HostId, now: u64) -> [bool; 2] {
+    pub(crate) fn store_blackout(&self, host: HostId, now: u64) -> [bool; 2] {
         self.blackouts[usize::from(host)].map(|(from, until)| !self.calm && (from..until).contains(&now))
     }
 

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 const SEEDS: u64 = 600;
 
 /// The transitions that those seeds perform.
-pub fn observed_transitions() -> BTreeSet<Transition> {
+pub(crate) fn observed_transitions() -> BTreeSet<Transition> {
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
         report::add(&mut counts, &Engine::World.run(seed, &plan::from_seed(seed, 300_000), false).counts);

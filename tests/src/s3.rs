@@ -5,15 +5,15 @@ use anyhow::Result;
 use crate::system::stores;
 
 /// The secret of the access key `backups`.
-pub const SECRET: &str = "s3/secret+9c1e";
+pub(crate) const SECRET: &str = "s3/secret+9c1e";
 
 /// The URL of the server at `address`.
-pub fn endpoint(address: &str) -> String {
+pub(crate) fn endpoint(address: &str) -> String {
     format!("https://{address}:8333")
 }
 
 /// Creates the server's files. Its certificate is `s3.crt`.
-pub fn prepare(address: &str) -> String {
+pub(crate) fn prepare(address: &str) -> String {
     let identity = serde_json::json!({"identities": [{"name": "backups", "actions": ["Admin", "Read", "Write", "List"],
         "credentials": [{"accessKey": "backups", "secretKey": SECRET}]}]});
     // pgBackRest 2.45 finds an IP address only in the common name of a certificate.
@@ -24,7 +24,7 @@ pub fn prepare(address: &str) -> String {
 }
 
 /// Runs the server. It gets a private `/tmp`, because the fixed names of its sockets there would collide with those of another lab.
-pub fn serve(address: &str) -> Result<String> {
+pub(crate) fn serve(address: &str) -> Result<String> {
     Ok(format!(
         "exec unshare --map-root-user --mount sh -ec 'mount -t tmpfs tmpfs /tmp; exec \"$@\"' sh \
          {} server -dir=s3 -ip={address} -volume.max=0 -master.volumeSizeLimitMB=500 -s3 \
@@ -34,7 +34,7 @@ pub fn serve(address: &str) -> Result<String> {
 }
 
 /// Creates the bucket, and fails unless it is writable.
-pub fn create_bucket(address: &str) -> String {
+pub(crate) fn create_bucket(address: &str) -> String {
     let curl = format!(
         "curl -sS --cacert s3.crt --aws-sigv4 aws:amz:us-east-1:s3 --user 'backups:{SECRET}' -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
     );

@@ -14,6 +14,7 @@
 #![deny(unsafe_code)]
 
 #[path = "../src/names.rs"]
+#[allow(unreachable_pub, reason = "the crate that embeds this library exports the same file")]
 mod names;
 #[allow(unsafe_code, reason = "the interface to PostgreSQL and the C library")]
 mod sys;

@@ -36,7 +36,7 @@ const O_RDONLY: c_int = 0;
 
 /// `SIGINT` and `SIGTERM`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
+pub(crate) enum Signal {
     Cancel = 2,
     Terminate = 15,
 }
@@ -92,7 +92,7 @@ unsafe extern "C" {
 macro_rules! symbols {
     ($($field:ident = $symbol:literal: $type:ty,)*) => {
         /// PostgreSQL's variables and functions.
-        pub struct Server { $($field: $type,)* }
+        pub(crate) struct Server { $($field: $type,)* }
 
         fn find_server() -> Option<Server> {
             // SAFETY: a null handle searches the whole program, and each symbol has the declared type.
@@ -242,7 +242,7 @@ fn on_panic(_: &core::panic::PanicInfo) -> ! {
 
 impl Server {
     /// The value of `server_version_num`.
-    pub fn version(&self) -> Option<u32> {
+    pub(crate) fn version(&self) -> Option<u32> {
         // SAFETY: the result is null, or a string that is valid until the next call.
         let text = unsafe { (self.config_option)(c"server_version_num".as_ptr(), true, false).as_ref() }?;
         // SAFETY: as above.
@@ -250,7 +250,7 @@ impl Server {
     }
 
     /// Defines a Boolean parameter that is off by default, and that only a superuser can set.
-    pub fn define_superuser_flag(&self, name: &CStr, text: &'static CStr, value: &'static AtomicBool) {
+    pub(crate) fn define_superuser_flag(&self, name: &CStr, text: &'static CStr, value: &'static AtomicBool) {
         let define = self.define_flag;
         let none = null();
         // SAFETY: PostgreSQL copies the name, and keeps only the static pointers. The long description and the hooks are optional.
@@ -259,7 +259,7 @@ impl Server {
         }
     }
 
-    pub fn install_hooks(&self) {
+    pub(crate) fn install_hooks(&self) {
         // SAFETY: the functions have the types that PostgreSQL expects, and the postmaster calls neither.
         unsafe {
             (self.register_callback)(transaction_callback, null_mut());
@@ -269,7 +269,7 @@ impl Server {
     }
 
     /// Replaces `walrcv_endstreaming` and `walrcv_send` in this process, once. A parallel apply worker has neither.
-    pub fn intercept_stream(&self) {
+    pub(crate) fn intercept_stream(&self) {
         let table = self.receiver_functions.load(SeqCst);
         // SAFETY: the table is writable, and has functions of these types at these indexes.
         unsafe {
@@ -283,69 +283,69 @@ impl Server {
     }
 
     /// Flushes the WAL that the open transaction has written, if any.
-    pub fn flush_transaction(&self) {
+    pub(crate) fn flush_transaction(&self) {
         // SAFETY: the position is 0, or the end of a record.
         unsafe { (self.flush)(self.last_record_end.load(SeqCst)) };
     }
 
     /// Flushes the WAL of all transactions that this worker's subscription has committed. Only for a worker that streams.
-    pub fn flush_applied_changes(&self) {
+    pub(crate) fn flush_applied_changes(&self) {
         // SAFETY: a worker sets up its replication origin before it starts to stream.
         unsafe { (self.origin_progress)(true) };
     }
 
     /// Waits until the synchronous standbys have flushed all WAL that this server has flushed.
-    pub fn wait_for_standbys(&self) {
+    pub(crate) fn wait_for_standbys(&self) {
         self.holdoff_count.fetch_add(1, SeqCst);
         // SAFETY: the pointer is optional, and interrupts are held off as the wait requires.
         unsafe { (self.wait_for_lsn)((self.flush_position)(null_mut()), false) };
         self.holdoff_count.fetch_sub(1, SeqCst);
     }
 
-    pub fn is_exiting(&self) -> bool {
+    pub(crate) fn is_exiting(&self) -> bool {
         self.is_exiting.load(SeqCst)
     }
 
-    pub fn has_transaction_id(&self) -> bool {
+    pub(crate) fn has_transaction_id(&self) -> bool {
         (self.transaction_id)() != 0
     }
 
-    pub fn is_in_transaction_block(&self) -> bool {
+    pub(crate) fn is_in_transaction_block(&self) -> bool {
         (self.is_transaction_block)()
     }
 
-    pub fn is_in_statement(&self) -> bool {
+    pub(crate) fn is_in_statement(&self) -> bool {
         !self.active_portal.load(SeqCst).is_null()
     }
 
-    pub fn is_subscription_worker(&self) -> bool {
+    pub(crate) fn is_subscription_worker(&self) -> bool {
         (self.is_logical_worker)()
     }
 
-    pub fn has_client(&self) -> bool {
+    pub(crate) fn has_client(&self) -> bool {
         !self.port.load(SeqCst).is_null()
     }
 
     /// Ends the connection, but leaves the descriptor open for PostgreSQL.
-    pub fn disconnect_client(&self) {
+    pub(crate) fn disconnect_client(&self) {
         // SAFETY: a backend never frees its `Port`.
         unsafe { self.port.load(SeqCst).as_ref().map(|socket| shutdown(*socket, SHUT_RDWR)) };
     }
 
     /// The flag in which PostgreSQL's own handler notes this signal.
-    pub fn pending(&self, signal: Signal) -> &AtomicI32 {
+    pub(crate) fn pending(&self, signal: Signal) -> &AtomicI32 {
         if signal == Signal::Cancel { self.cancel_pending } else { self.die_pending }
     }
 
-    pub fn process_interrupts(&self) {
+    pub(crate) fn process_interrupts(&self) {
         (self.process_interrupts)();
     }
 
-    pub fn synchronous_commit(&self) -> c_int {
+    pub(crate) fn synchronous_commit(&self) -> c_int {
         self.level.load(SeqCst)
     }
 
-    pub fn set_synchronous_commit(&self, level: c_int) {
+    pub(crate) fn set_synchronous_commit(&self, level: c_int) {
         self.level.store(level, SeqCst);
         // SAFETY: the function accepts any level, and ignores its second argument.
         unsafe { (self.assign_level)(level, null_mut()) }
@@ -357,7 +357,7 @@ fn saved_action(signal: Signal) -> *mut Action {
 }
 
 /// Replaces the handler of a signal. Both signals are blocked while the new handler runs.
-pub fn intercept(signal: Signal) {
+pub(crate) fn intercept(signal: Signal) {
     let mut action = Action { handler: Some(signal_handler), flags: SA_SIGINFO | SA_RESTART, ..NO_ACTION };
     action.mask[0] = 1 << (Signal::Cancel as c_int - 1) | 1 << (Signal::Terminate as c_int - 1);
     // SAFETY: both pointers are valid. The handler reads the saved action only when the timer expires, a second later.
@@ -365,17 +365,17 @@ pub fn intercept(signal: Signal) {
 }
 
 /// Reinstalls the handler that [`intercept`] has replaced.
-pub fn restore(signal: Signal) {
+pub(crate) fn restore(signal: Signal) {
     // SAFETY: the C library has filled in the action.
     unsafe { sigaction(signal as c_int, saved_action(signal), null_mut()) };
 }
 
-pub fn send_to_self(signal: Signal) {
+pub(crate) fn send_to_self(signal: Signal) {
     raise(signal as c_int);
 }
 
 /// Creates this process's timer unless it exists. That is not async-signal-safe, so it precedes [`intercept`].
-pub fn create_timer() {
+pub(crate) fn create_timer() {
     let event =
         TimerEvent { value: 0, signal: Signal::Cancel as c_int, notify: SIGEV_SIGNAL, padding: [0; 12] };
     let mut timer = null_mut();
@@ -389,13 +389,13 @@ pub fn create_timer() {
 }
 
 /// Makes the timer expire once after this time, or stops it with 0.
-pub fn set_timer(seconds: i64) {
+pub(crate) fn set_timer(seconds: i64) {
     // SAFETY: the timer exists, and the array is an `itimerspec`: an interval and a delay, in seconds and nanoseconds.
     unsafe { TIMER.map(|timer| timer_settime(timer, 0, &[0, 0, seconds, 0], null_mut())) };
 }
 
 /// The start of a file; empty if it cannot be read.
-pub fn read_file<'a>(path: &CStr, buffer: &'a mut [u8]) -> &'a [u8] {
+pub(crate) fn read_file<'a>(path: &CStr, buffer: &'a mut [u8]) -> &'a [u8] {
     // SAFETY: the path and the buffer are valid. If `open` fails, the other calls fail without an effect.
     let length = unsafe {
         let file = open(path.as_ptr(), O_RDONLY);

@@ -100,7 +100,7 @@ impl Instance {
     ///
     /// The caller must have no other children, and only the thread that kills may reap them.
     #[must_use]
-    pub fn with_own_descendants(self) -> Instance {
+    pub(crate) fn with_own_descendants(self) -> Instance {
         Instance { parent: Some(own_pid()), ..self }
     }
 

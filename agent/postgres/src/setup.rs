@@ -15,15 +15,15 @@ use tokio::time::Instant;
 pub(crate) struct LiveSetup(Shared<Setup>);
 
 impl LiveSetup {
-    pub fn new(settings: Arc<Settings>, options: Arc<Options>) -> LiveSetup {
+    pub(crate) fn new(settings: Arc<Settings>, options: Arc<Options>) -> LiveSetup {
         LiveSetup(Shared::new(Setup { settings, options }))
     }
 
-    pub fn get(&self) -> Setup {
+    pub(crate) fn get(&self) -> Setup {
         self.0.lock().clone()
     }
 
-    pub fn edit(&self, edit: impl FnOnce(&mut Settings)) {
+    pub(crate) fn edit(&self, edit: impl FnOnce(&mut Settings)) {
         edit(Arc::make_mut(&mut self.0.lock().settings));
     }
 }

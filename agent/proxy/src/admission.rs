@@ -29,7 +29,7 @@ struct State {
 
 /// Counts connections against the limits.
 #[derive(Default)]
-pub struct Admission {
+pub(crate) struct Admission {
     state: Mutex<State>,
     /// Wakes one connection that waits at `max_connections`.
     on_session_end: Notify,
@@ -40,12 +40,12 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         lock(&self.state).limits.clone()
     }
 
     /// Applies `limits`, with `max_connections` reduced to the number for which there are file descriptors.
-    pub fn set_limits(&self, mut limits: Limits) {
+    pub(crate) fn set_limits(&self, mut limits: Limits) {
         let overhead = limits.reserved_files.saturating_add(SPARE_NEWCOMERS);
         let needed = limits.max_connections.saturating_mul(2).saturating_add(overhead);
         let open_files = socket::raise_open_files(needed);
@@ -66,7 +66,7 @@ impl Admission {
     }
 
     /// Registers an accepted connection. The receiver completes when the connection must make room.
-    pub fn arrive(self: &Arc<Self>) -> (Newcomer, oneshot::Receiver<()>) {
+    pub(crate) fn arrive(self: &Arc<Self>) -> (Newcomer, oneshot::Receiver<()>) {
         let (sender, evicted) = oneshot::channel();
         let mut state = lock(&self.state);
         if state.newcomers.len()
@@ -81,7 +81,7 @@ impl Admission {
     }
 
     /// Takes one of the `max_connections` slots, waiting until one is free.
-    pub async fn session(self: &Arc<Self>) -> Slot {
+    pub(crate) async fn session(self: &Arc<Self>) -> Slot {
         loop {
             let ended = self.on_session_end.notified();
             {
@@ -96,23 +96,23 @@ impl Admission {
     }
 
     /// Takes one of the `max_held` places, if one is free. The caller must call `release_held` later.
-    pub fn try_hold(&self) -> bool {
+    pub(crate) fn try_hold(&self) -> bool {
         let mut state = lock(&self.state);
         let free = state.held < state.limits.max_held;
         state.held += usize::from(free);
         free
     }
 
-    pub fn release_held(&self) {
+    pub(crate) fn release_held(&self) {
         lock(&self.state).held -= 1;
     }
 
-    pub fn sessions(&self) -> usize {
+    pub(crate) fn sessions(&self) -> usize {
         lock(&self.state).sessions
     }
 
     /// Waits until there are neither sessions nor newcomers.
-    pub async fn empty(&self) {
+    pub(crate) async fn empty(&self) {
         loop {
             let emptied = self.on_empty.notified();
             if lock(&self.state).is_empty() {
@@ -123,7 +123,7 @@ impl Admission {
     }
 
     /// Returns whether a warning may be logged now, so that clients cannot flood the log.
-    pub fn may_warn(&self) -> bool {
+    pub(crate) fn may_warn(&self) -> bool {
         let mut state = lock(&self.state);
         let due = state.last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
         if due {
@@ -148,7 +148,7 @@ impl State {
 }
 
 /// Counts a connection that is not yet a session.
-pub struct Newcomer {
+pub(crate) struct Newcomer {
     admission: Arc<Admission>,
     key: u64,
 }
@@ -160,7 +160,7 @@ impl Drop for Newcomer {
 }
 
 /// Counts a session.
-pub struct Slot(Arc<Admission>);
+pub(crate) struct Slot(Arc<Admission>);
 
 impl Drop for Slot {
     fn drop(&mut self) {

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 /// Forwards a CancelRequest, and waits until the servers have processed it.
 ///
 /// A client sends its next query once the connection closes, so closing it earlier could cancel that query.
-pub async fn forward(port: &Arc<Port>, client: &Client) {
+pub(crate) async fn forward(port: &Arc<Port>, client: &Client) {
     port.count(|stats| stats.cancel_requests_total += 1);
     let mut deliveries = JoinSet::new();
     for server in port.servers() {

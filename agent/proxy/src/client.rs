@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 /// Why a connection does not become an established session.
-pub enum Stop {
+pub(crate) enum Stop {
     /// The client left, or no message can be sent to it.
     Closed,
     /// The client sent something other than a startup packet, or nothing in time.
@@ -22,7 +22,7 @@ pub enum Stop {
 }
 
 /// A client and its most recent startup packet.
-pub struct Client {
+pub(crate) struct Client {
     pub stream: TcpStream,
     pub address: SocketAddr,
     /// The kind of the current packet. `None` before the first packet and after an answer to the current one.
@@ -38,7 +38,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(stream: TcpStream, address: SocketAddr) -> Self {
+    pub(crate) fn new(stream: TcpStream, address: SocketAddr) -> Self {
         Self {
             stream,
             address,
@@ -51,17 +51,17 @@ impl Client {
         }
     }
 
-    pub fn packet(&self) -> &[u8] {
+    pub(crate) fn packet(&self) -> &[u8] {
         &self.buffer[..self.length]
     }
 
     /// Returns the socket and the bytes that followed the current packet.
-    pub fn into_parts(self) -> (TcpStream, Vec<u8>) {
+    pub(crate) fn into_parts(self) -> (TcpStream, Vec<u8>) {
         (self.stream, self.buffer[self.length..].to_vec())
     }
 
     /// Replaces the current packet with the next one.
-    pub async fn read_packet(&mut self, limit: Duration) -> Result<Kind, Stop> {
+    pub(crate) async fn read_packet(&mut self, limit: Duration) -> Result<Kind, Stop> {
         self.buffer.drain(..std::mem::take(&mut self.length));
         self.kind = None;
         let (kind, length) =
@@ -93,19 +93,19 @@ impl Client {
         }
     }
 
-    pub async fn send(&mut self, bytes: &[u8]) -> Result<(), Stop> {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), Stop> {
         self.stream.write_all(bytes).await.map_err(|_| Stop::Closed)
     }
 
     /// Completes if the client disconnects without having sent further bytes.
-    pub async fn disconnected(&self) {
+    pub(crate) async fn disconnected(&self) {
         if self.buffer.len() > self.length || matches!(self.stream.peek(&mut [0]).await, Ok(1..)) {
             std::future::pending().await
         }
     }
 
     /// Returns whether the connection is encrypted, or is expected to be.
-    pub fn is_encrypted(&self, port: &Port) -> bool {
+    pub(crate) fn is_encrypted(&self, port: &Port) -> bool {
         match self.kind {
             Some(Kind::SslRequest) => port.negotiation.accepts_tls() != Some(false),
             kind => matches!(kind, Some(Kind::TlsHello | Kind::GssRequest)),
@@ -113,12 +113,12 @@ impl Client {
     }
 
     /// The time by which the current packet needs an answer, even without a server.
-    pub fn answer_due(&self) -> Option<Instant> {
+    pub(crate) fn answer_due(&self) -> Option<Instant> {
         (self.kind == Some(Kind::SslRequest)).then(|| self.connected + ANSWER_DELAY)
     }
 
     /// Answers an SSLRequest that is due as the last server did, and reads the next packet.
-    pub async fn answer_if_due(&mut self, port: &Port, limit: Duration) -> Result<(), Stop> {
+    pub(crate) async fn answer_if_due(&mut self, port: &Port, limit: Duration) -> Result<(), Stop> {
         if self.answer_due().is_some_and(|due| Instant::now() >= due)
             && let Some(accepts) = port.negotiation.accepts_tls()
         {
@@ -132,7 +132,7 @@ impl Client {
     /// Declines encryption until the client sends another packet.
     ///
     /// libpq does not show an error that answers an SSLRequest, so a refusal has to wait for the StartupMessage.
-    pub async fn decline_encryption(&mut self, limit: Duration) -> Result<(), Stop> {
+    pub(crate) async fn decline_encryption(&mut self, limit: Duration) -> Result<(), Stop> {
         while matches!(self.kind, Some(Kind::SslRequest | Kind::GssRequest)) {
             self.send(b"N").await?;
             self.read_packet(limit).await?;
@@ -141,7 +141,7 @@ impl Client {
     }
 
     /// Counts and logs `stop`, and tells the client the reason.
-    pub async fn refuse(&mut self, port: &Port, stop: Stop) {
+    pub(crate) async fn refuse(&mut self, port: &Port, stop: Stop) {
         let (code, reason) = match stop {
             Stop::Closed => return,
             Stop::Invalid(reason) => {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const MAX_SILENT_CLOSES: u32 = 3;
 
 /// A connection to a server that has answered.
-pub struct Established {
+pub(crate) struct Established {
     pub assignment: Assignment,
     pub stream: TcpStream,
     /// Bytes from the server that the client has yet to receive.
@@ -51,7 +51,7 @@ impl From<Stop> for Setback {
 
 /// Connects `client` to a server of `port`. Returns `None` if the client's packet turns out to be a cancel
 /// request.
-pub async fn establish(
+pub(crate) async fn establish(
     port: &Port,
     client: &mut Client,
     limits: &Limits,

@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// How long an SSLRequest waits for a server's own answer. pgJDBC gives up after 5 s, whatever its connect timeout.
-pub const ANSWER_DELAY: Duration = Duration::from_secs(3);
+pub(crate) const ANSWER_DELAY: Duration = Duration::from_secs(3);
 /// The time within which libpq repeats a failed TLS connection without TLS.
 const FALLBACK_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct Negotiation {
+pub(crate) struct Negotiation {
     /// Whether the last server that answered an SSLRequest accepted it.
     accepts_tls: watch::Sender<Option<bool>>,
     /// When each client address last got a TLS alert for lack of a server.
@@ -22,12 +22,12 @@ pub struct Negotiation {
 }
 
 impl Negotiation {
-    pub fn accepts_tls(&self) -> Option<bool> {
+    pub(crate) fn accepts_tls(&self) -> Option<bool> {
         *self.accepts_tls.borrow()
     }
 
     /// Records a server's answer to an SSLRequest.
-    pub fn record_answer(&self, answer: &[u8]) {
+    pub(crate) fn record_answer(&self, answer: &[u8]) {
         if let b"S" | b"N" = answer {
             let accepts = answer == b"S";
             self.accepts_tls.send_if_modified(|known| known.replace(accepts) != Some(accepts));
@@ -35,20 +35,20 @@ impl Negotiation {
     }
 
     /// Completes when `due` has passed and a server's answer is known. Without `due`, it never does.
-    pub async fn answer_due(&self, due: Option<Instant>) {
+    pub(crate) async fn answer_due(&self, due: Option<Instant>) {
         let Some(due) = due else { return std::future::pending().await };
         sleep_until(due).await;
         let _ = self.accepts_tls.subscribe().wait_for(Option::is_some).await;
     }
 
-    pub fn record_alert(&self, client: IpAddr) {
+    pub(crate) fn record_alert(&self, client: IpAddr) {
         let mut alerts = lock(&self.alerts);
         alerts.retain(|_, at| at.elapsed() < FALLBACK_TIME);
         alerts.insert(client, Instant::now());
     }
 
     /// Returns whether an unencrypted connection from `client` probably repeats one that has already been held.
-    pub fn follows_alert(&self, client: IpAddr) -> bool {
+    pub(crate) fn follows_alert(&self, client: IpAddr) -> bool {
         lock(&self.alerts).get(&client).is_some_and(|at| at.elapsed() < FALLBACK_TIME)
     }
 }

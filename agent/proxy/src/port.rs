@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Time between attempts on a failing server while no other server works. All held connections share it.
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while another server works. It is longer because each attempt may delay a client.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -39,7 +39,7 @@ impl Table {
 }
 
 /// The result of looking for a server.
-pub enum Choice {
+pub(crate) enum Choice {
     Server(Assignment),
     /// All targets are failing, and each was tried less than [`RETRY_INTERVAL`] ago.
     RetryLater,
@@ -50,7 +50,7 @@ pub enum Choice {
 }
 
 /// The state that the connections of one port share.
-pub struct Port {
+pub(crate) struct Port {
     pub name: String,
     pub admission: Arc<Admission>,
     /// Wakes connections without a server when the targets change or one of them recovers.
@@ -62,7 +62,7 @@ pub struct Port {
 }
 
 impl Port {
-    pub fn new(name: String, balance: Balance, admission: Arc<Admission>) -> Self {
+    pub(crate) fn new(name: String, balance: Balance, admission: Arc<Admission>) -> Self {
         let (negotiation, stats) = Default::default();
         // Proxies that have one client address each must not all choose the same server for it.
         let table = Mutex::new(Table { turn: RandomState::new().hash_one(0) as usize, ..Table::default() });
@@ -70,12 +70,12 @@ impl Port {
     }
 
     /// Replaces the route, and cuts the sessions on servers that it does not name.
-    pub fn publish(&self, route: Route) {
+    pub(crate) fn publish(&self, route: Route) {
         self.replace(&mut lock(&self.table), route);
     }
 
     /// Cuts all sessions and refuses all held connections, permanently.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut table = lock(&self.table);
         self.replace(
             &mut table,
@@ -115,7 +115,7 @@ impl Port {
     ///
     /// A connection that `has_failed` before rechecks no failing server while another works. Otherwise several
     /// unreachable servers could take turns delaying it.
-    pub fn choose(&self, client: IpAddr, is_encrypted: bool, has_failed: bool) -> Choice {
+    pub(crate) fn choose(&self, client: IpAddr, is_encrypted: bool, has_failed: bool) -> Choice {
         let sticky = (is_encrypted && self.balance == Balance::Sticky).then_some(client);
         let mut table = lock(&self.table);
         table.turn = table.turn.wrapping_add(1);
@@ -144,30 +144,30 @@ impl Port {
         })
     }
 
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         lock(&self.table).route.is_paused
     }
 
     /// Returns whether `server` may receive new connections now.
-    pub fn is_target(&self, server: &Arc<Server>) -> bool {
+    pub(crate) fn is_target(&self, server: &Arc<Server>) -> bool {
         lock(&self.table).targets().iter().any(|target| Arc::ptr_eq(target, server))
     }
 
     /// Returns whether `server` may receive cancel requests now.
-    pub fn may_cancel(&self, server: &Server) -> bool {
+    pub(crate) fn may_cancel(&self, server: &Server) -> bool {
         let table = lock(&self.table);
         let primary = table.route.primary.as_ref().filter(|(backend, _)| *backend == server.backend);
         !server.is_cut() && primary.is_none_or(|(_, until)| boottime() < *until)
     }
 
     /// Returns whether a target other than `server` works, as far as is known.
-    pub fn has_alternative(&self, server: &Arc<Server>) -> bool {
+    pub(crate) fn has_alternative(&self, server: &Arc<Server>) -> bool {
         lock(&self.table).targets().iter().any(|target| !Arc::ptr_eq(target, server) && !target.is_failing())
     }
 
     /// Waits until `server` may no longer receive new connections. An expired route is noticed only when the
     /// next route is published.
-    pub async fn withdrawn(&self, server: &Arc<Server>) {
+    pub(crate) async fn withdrawn(&self, server: &Arc<Server>) {
         loop {
             let changed = self.on_change.notified();
             if !self.is_target(server) {
@@ -178,12 +178,12 @@ impl Port {
     }
 
     /// Returns all servers that may have sessions of this port.
-    pub fn servers(&self) -> Vec<Arc<Server>> {
+    pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
         lock(&self.table).servers.clone()
     }
 
     /// Explains to a client why it got no server.
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let table = lock(&self.table);
         match (table.targets(), table.route.reason.as_str()) {
             ([], "") => "no server is known to have the required role".into(),
@@ -193,7 +193,7 @@ impl Port {
     }
 
     /// Records that `server` did not take a connection.
-    pub fn report_failure(&self, server: &Server, error: &str) {
+    pub(crate) fn report_failure(&self, server: &Server, error: &str) {
         self.count(|stats| stats.connect_failures_total += 1);
         self.admission.attention.notify_one();
         server.set_failing(true);
@@ -204,7 +204,7 @@ impl Port {
     }
 
     /// Records that `server` took a connection.
-    pub fn report_success(&self, server: &Server) {
+    pub(crate) fn report_success(&self, server: &Server) {
         self.count(|stats| stats.routed_total += 1);
         if server.set_failing(false) {
             self.on_change.notify_waiters();
@@ -215,11 +215,11 @@ impl Port {
         }
     }
 
-    pub fn count(&self, update: impl FnOnce(&mut Stats)) {
+    pub(crate) fn count(&self, update: impl FnOnce(&mut Stats)) {
         update(&mut lock(&self.stats));
     }
 
-    pub fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         let sessions =
             self.servers().iter().map(|server| (server.backend.clone(), server.sessions())).collect();
         Stats { sessions, ..lock(&self.stats).clone() }

@@ -103,7 +103,7 @@ enum Step {
 }
 
 /// An established session.
-pub struct Relay {
+pub(crate) struct Relay {
     client: TcpStream,
     server: TcpStream,
     upstream: Flow,
@@ -115,7 +115,7 @@ pub struct Relay {
 
 impl Relay {
     /// Creates a session. Each socket comes with the bytes that have already been read from it.
-    pub fn new(client: (TcpStream, Vec<u8>), server: (TcpStream, Vec<u8>)) -> Self {
+    pub(crate) fn new(client: (TcpStream, Vec<u8>), server: (TcpStream, Vec<u8>)) -> Self {
         Self {
             client: client.0,
             server: server.0,
@@ -127,7 +127,7 @@ impl Relay {
     }
 
     /// Runs the session to its end, and returns whether it was cut.
-    pub async fn run(&mut self, session: &Session) -> bool {
+    pub(crate) async fn run(&mut self, session: &Session) -> bool {
         // A task's waker never changes, so one registration is enough, and each poll only reads a flag.
         let mut on_cut = pin!(session.on_cut.notified());
         let _ = poll_fn(|cx| Poll::Ready(on_cut.as_mut().poll(cx))).await;

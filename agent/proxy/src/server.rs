@@ -23,7 +23,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const NO_REQUEST: u64 = u64::MAX;
 
 /// The part of a session that other connections can see.
-pub struct Session {
+pub(crate) struct Session {
     /// The [`boottime`], in microseconds, at which the client sent bytes that the server has not answered; [`NO_REQUEST`] otherwise.
     request: AtomicU64,
     /// Whether further encrypted connections of its client should go to the same server.
@@ -39,19 +39,19 @@ impl Session {
         self.on_cut.notify_waiters();
     }
 
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         self.cut.load(Ordering::SeqCst)
     }
 
     /// Records that the client has sent bytes, or that the server has.
-    pub fn note_traffic(&self, is_request: bool) {
+    pub(crate) fn note_traffic(&self, is_request: bool) {
         let request = if is_request { boottime().as_micros() as u64 } else { NO_REQUEST };
         self.request.store(request, Ordering::Relaxed);
     }
 }
 
 /// A backend, from the first route that names it until the first route that does not.
-pub struct Server {
+pub(crate) struct Server {
     pub backend: Backend,
     pub cancel_permits: Semaphore,
     cut: AtomicBool,
@@ -65,7 +65,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(backend: Backend) -> Arc<Self> {
+    pub(crate) fn new(backend: Backend) -> Arc<Self> {
         Arc::new(Self {
             backend,
             cancel_permits: Semaphore::new(CONCURRENT_CANCELS),
@@ -78,13 +78,13 @@ impl Server {
     }
 
     /// Ends all sessions on this server.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
         lock(&self.clients).values().flatten().for_each(|session| session.cut());
     }
 
     /// Ends the sessions of `client` that have been waiting for an answer since the [`boottime`] `since`. Returns their number.
-    pub fn cut_waiting(&self, client: IpAddr, since: Duration) -> usize {
+    pub(crate) fn cut_waiting(&self, client: IpAddr, since: Duration) -> usize {
         let mut count = 0;
         for session in lock(&self.clients).get(&client).into_iter().flatten() {
             if session.request.load(Ordering::Relaxed) <= since.as_micros() as u64 && !session.is_cut() {
@@ -95,17 +95,17 @@ impl Server {
         count
     }
 
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn is_cut(&self) -> bool {
         self.cut.load(Ordering::SeqCst)
     }
 
-    pub fn sessions(&self) -> usize {
+    pub(crate) fn sessions(&self) -> usize {
         self.sessions.load(Ordering::Relaxed)
     }
 
     /// Orders the servers for an encrypted connection of `client`, which may be a cancel request. First is the one with its
     /// oldest unanswered request, whose timeout expires first, and then the one with most of its encrypted sessions.
-    pub fn affinity(&self, client: IpAddr) -> (u64, Reverse<usize>) {
+    pub(crate) fn affinity(&self, client: IpAddr) -> (u64, Reverse<usize>) {
         let clients = lock(&self.clients);
         let sessions = clients.get(&client).into_iter().flatten().filter(|session| session.is_sticky);
         let oldest = sessions.clone().map(|session| session.request.load(Ordering::Relaxed)).min();
@@ -113,7 +113,7 @@ impl Server {
     }
 
     /// Returns whether to log the outcome of an attempt.
-    pub fn should_log(&self, has_failed: bool) -> bool {
+    pub(crate) fn should_log(&self, has_failed: bool) -> bool {
         let (at, is_open) = &mut *lock(&self.warned);
         if !has_failed {
             return std::mem::take(is_open);
@@ -126,17 +126,17 @@ impl Server {
         is_due
     }
 
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         lock(&self.failing).is_some()
     }
 
     /// Records the outcome of an attempt, and returns whether it differs from the previous one.
-    pub fn set_failing(&self, failing: bool) -> bool {
+    pub(crate) fn set_failing(&self, failing: bool) -> bool {
         std::mem::replace(&mut *lock(&self.failing), failing.then(Instant::now)).is_some() != failing
     }
 
     /// Returns whether a connection may try this server now. A failing server gets one attempt per `interval`.
-    pub fn claim_attempt(&self, interval: Duration) -> bool {
+    pub(crate) fn claim_attempt(&self, interval: Duration) -> bool {
         match &mut *lock(&self.failing) {
             Some(last) if last.elapsed() < interval => return false,
             Some(last) => *last = Instant::now(),
@@ -146,7 +146,7 @@ impl Server {
     }
 
     /// Connects to the first address that accepts within the connect timeout.
-    pub async fn connect(&self, limits: &Limits) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, limits: &Limits) -> io::Result<TcpStream> {
         let host = &*self.backend.host;
         let attempts = primacy_net::race(host, self.backend.port, |address| connect(address, limits));
         timeout(limits.connect_timeout, attempts).await.map_err(|_| primacy_net::timed_out(host))?
@@ -166,7 +166,7 @@ async fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> 
 }
 
 /// Counts one session on a server until it is dropped.
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub server: Arc<Server>,
     pub session: Arc<Session>,
     client: IpAddr,
@@ -174,7 +174,7 @@ pub struct Assignment {
 
 impl Assignment {
     /// The caller must hold the port's route, so that the server is not cut meanwhile.
-    pub fn new(server: &Arc<Server>, client: IpAddr, is_sticky: bool) -> Self {
+    pub(crate) fn new(server: &Arc<Server>, client: IpAddr, is_sticky: bool) -> Self {
         server.sessions.fetch_add(1, Ordering::Relaxed);
         let (cut, on_cut) = Default::default();
         let session = Arc::new(Session { request: NO_REQUEST.into(), is_sticky, cut, on_cut });

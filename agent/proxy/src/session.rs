@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const SLOT_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves an accepted connection.
-pub async fn serve(
+pub(crate) async fn serve(
     port: Arc<Port>,
     stream: std::net::TcpStream,
     address: SocketAddr,

@@ -1,16 +1,16 @@
 //! The messages of PostgreSQL's protocol that precede authentication.
 
 /// A complete SSLRequest.
-pub const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+pub(crate) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 /// A fatal TLS alert, `internal_error`. It is the only refusal that a client understands after its ClientHello.
-pub const TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
+pub(crate) const TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
 
 /// SQLSTATE `cannot_connect_now`, after which libpq tries the next host.
-pub const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(crate) const CANNOT_CONNECT_NOW: &str = "57P03";
 /// SQLSTATE `too_many_connections`.
-pub const TOO_MANY_CONNECTIONS: &str = "53300";
+pub(crate) const TOO_MANY_CONNECTIONS: &str = "53300";
 /// SQLSTATE `protocol_violation`.
-pub const PROTOCOL_VIOLATION: &str = "08P01";
+pub(crate) const PROTOCOL_VIOLATION: &str = "08P01";
 
 const CANCEL_CODE: usize = 1234 << 16 | 5678;
 const SSL_CODE: usize = 1234 << 16 | 5679;
@@ -28,7 +28,7 @@ const MAX_REJECTION: usize = 2048;
 
 /// The kinds of packet with which a client can begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Startup,
     SslRequest,
     GssRequest,
@@ -38,7 +38,7 @@ pub enum Kind {
 }
 
 /// Returns the kind and length of the packet at the start of `bytes`, or `None` if it is incomplete.
-pub fn packet(bytes: &[u8]) -> Result<Option<(Kind, usize)>, &'static str> {
+pub(crate) fn packet(bytes: &[u8]) -> Result<Option<(Kind, usize)>, &'static str> {
     if bytes.first() == Some(&TLS_HANDSHAKE) {
         return Ok(client_hello(bytes)?.map(|length| (Kind::TlsHello, length)));
     }
@@ -85,7 +85,7 @@ fn client_hello(bytes: &[u8]) -> Result<Option<usize>, &'static str> {
 
 /// The meaning of a server's first bytes after a StartupMessage.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     Incomplete,
     /// The server is starting, stopping or recovering from a crash. Holds the server's message.
     Unavailable(String),
@@ -94,7 +94,7 @@ pub enum Answer {
 }
 
 /// Classifies a server's first bytes after a StartupMessage.
-pub fn answer(bytes: &[u8]) -> Answer {
+pub(crate) fn answer(bytes: &[u8]) -> Answer {
     // NegotiateProtocolVersion precedes the rejection if the client asked for a newer protocol.
     let mut rest = bytes;
     for expected in [b'v', b'E'] {
@@ -120,7 +120,7 @@ pub fn answer(bytes: &[u8]) -> Answer {
 }
 
 /// Encodes a fatal ErrorResponse.
-pub fn error_response(code: &str, message: &str) -> Vec<u8> {
+pub(crate) fn error_response(code: &str, message: &str) -> Vec<u8> {
     let body = format!("SFATAL\0VFATAL\0C{code}\0M{}\0\0", message.replace('\0', " "));
     [b"E", &(body.len() as u32 + 4).to_be_bytes()[..], body.as_bytes()].concat()
 }

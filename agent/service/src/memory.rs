@@ -39,7 +39,7 @@ pub(crate) struct HugePagePool {
 }
 
 impl HugePagePool {
-    pub fn read() -> io::Result<HugePagePool> {
+    pub(crate) fn read() -> io::Result<HugePagePool> {
         let host = read_to_string("/proc/meminfo")?;
         let unused = field(&host, "HugePages_Free").saturating_sub(field(&host, "HugePages_Rsvd"));
         Ok(HugePagePool {
@@ -54,10 +54,10 @@ impl HugePagePool {
 
 impl ServerMemory {
     /// Its key in `GET /diagnostics`, and in the member's `primacy` object among the facts of `doctor`.
-    pub const FIELD: &str = "memory";
+    pub(crate) const FIELD: &str = "memory";
 
     /// Needs no SQL, because PostgreSQL reports the size of its shared memory only from version 15.
-    pub fn read(postmaster: i32) -> io::Result<ServerMemory> {
+    pub(crate) fn read(postmaster: i32) -> io::Result<ServerMemory> {
         let own = |file: &str| {
             fs::read(format!("/proc/{postmaster}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned())
         };
@@ -81,12 +81,12 @@ impl ServerMemory {
 
     /// The huge pages that its shared memory needs; `None` if the kernel has none. PostgreSQL rounds
     /// `shared_memory_size_in_huge_pages` in the same way.
-    pub fn huge_pages_needed(&self) -> Option<u64> {
+    pub(crate) fn huge_pages_needed(&self) -> Option<u64> {
         Some(self.shared_bytes.checked_div(self.huge_page_bytes)?.saturating_add(1))
     }
 
     /// The value of `vm.nr_hugepages` that suffices for this server and for the other programs.
-    pub fn huge_pages_to_reserve(&self) -> Option<u64> {
+    pub(crate) fn huge_pages_to_reserve(&self) -> Option<u64> {
         let missing = if self.uses_huge_pages { 0 } else { self.huge_pages_needed()? };
         Some(self.huge_pages_taken.saturating_add(missing))
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// The arguments of `adopt`.
 #[derive(Debug, Args)]
-pub struct AdoptArgs {
+pub(crate) struct AdoptArgs {
     /// Take over a paused Patroni cluster without stopping PostgreSQL
     #[arg(long)]
     pub running: bool,
@@ -31,7 +31,7 @@ pub struct AdoptArgs {
 
 /// The arguments of `generate-config`.
 #[derive(Debug, Args)]
-pub struct GenerateArgs {
+pub(crate) struct GenerateArgs {
     /// The file to create [default: stdout]
     pub file: Option<PathBuf>,
     /// libpq connection string for a superuser of the running server

@@ -25,7 +25,7 @@ Exit codes:
 /// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(name = "primacy", version, about = "High availability for PostgreSQL: automatic failover with a single primary", after_help = AFTER_HELP)]
-pub struct Cli {
+pub(crate) struct Cli {
     /// The command.
     #[command(subcommand)]
     pub command: Command,
@@ -33,7 +33,7 @@ pub struct Cli {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Create a cluster with this host as its first member, and print the command that adds other hosts
     ///
     /// Writes a configuration with generated passwords, a cluster CA and quorum commit. As root on a systemd host, it
@@ -199,7 +199,7 @@ pub enum Command {
 
 /// The arguments that select a cluster.
 #[derive(Clone, Debug, Default, Args)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// Configuration file of any member, or of patronictl [default: PATRONICTL_CONFIG_FILE, then the agent's
     /// environment variables, then /etc/primacy/primacy.yml, then ~/.config/patroni/patronictl.yaml]
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
@@ -216,7 +216,7 @@ pub struct Cluster {
 
 /// The arguments that select members of a cluster.
 #[derive(Debug, Args)]
-pub struct Members {
+pub(crate) struct Members {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Member names
@@ -225,7 +225,7 @@ pub struct Members {
 
 /// The arguments of `restart`.
 #[derive(Debug, Args)]
-pub struct RestartArgs {
+pub(crate) struct RestartArgs {
     #[command(flatten)]
     pub of: Members,
     /// Restart only members with this role
@@ -253,7 +253,7 @@ pub struct RestartArgs {
 
 /// The arguments of `token`.
 #[derive(Debug, Args)]
-pub struct TokenArgs {
+pub(crate) struct TokenArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long the token is valid
@@ -272,7 +272,7 @@ pub struct TokenArgs {
 
 /// The credentials that `rotate` replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Credential {
+pub(crate) enum Credential {
     /// The cluster CA, each host's key and certificate, and so all join tokens
     Ca,
     /// The passwords of the REST API and of the superuser, replication and rewind roles
@@ -283,7 +283,7 @@ pub enum Credential {
 
 /// The arguments of `rotate`.
 #[derive(Debug, Args)]
-pub struct RotateArgs {
+pub(crate) struct RotateArgs {
     /// The credentials to replace
     pub credential: Credential,
     #[command(flatten)]
@@ -301,7 +301,7 @@ pub struct RotateArgs {
 
 /// The arguments of `upgrade`.
 #[derive(Debug, Args)]
-pub struct UpgradeArgs {
+pub(crate) struct UpgradeArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long to wait for a clone, rewind, restart, switchover or callback in progress
@@ -316,7 +316,7 @@ pub struct UpgradeArgs {
 
 /// The arguments of commands with a choice of output format.
 #[derive(Debug, Args)]
-pub struct FormatArgs {
+pub(crate) struct FormatArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Output format
@@ -334,7 +334,7 @@ Exit codes, as for a Nagios plugin:
 /// The arguments of `doctor`.
 #[derive(Debug, Args)]
 #[command(after_help = DOCTOR_EXIT_CODES)]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub shown: FormatArgs,
     /// Also show the checks that passed or were skipped
@@ -347,7 +347,7 @@ pub struct DoctorArgs {
 
 /// The arguments of `list` and `topology`.
 #[derive(Debug, Args)]
-pub struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     pub shown: FormatArgs,
     /// Also show empty columns
@@ -371,7 +371,7 @@ pub struct ListArgs {
 
 /// The arguments of commands that work without the store.
 #[derive(Debug, Args)]
-pub struct Fallback {
+pub(crate) struct Fallback {
     /// The REST address of an agent to ask if the store is unreachable, besides the configured member and those seen last
     #[arg(long = "agent", value_name = "[https://]HOST:PORT")]
     pub agents: Vec<Endpoint>,
@@ -379,7 +379,7 @@ pub struct Fallback {
 
 /// A role by which members are selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub(crate) enum Role {
     /// The primary
     #[value(alias = "leader", alias = "standby-leader", alias = "master")]
     Primary,
@@ -392,7 +392,7 @@ pub enum Role {
 
 /// The arguments that select one member to connect to.
 #[derive(Debug, Args)]
-pub struct DsnArgs {
+pub(crate) struct DsnArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Connect to a member with this role
@@ -407,7 +407,7 @@ pub struct DsnArgs {
 
 /// The program for which `dsn` describes the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Client {
+pub(crate) enum Client {
     /// Keywords and values for libpq, as in psql and psycopg
     Libpq,
     /// A URI for libpq
@@ -420,7 +420,7 @@ pub enum Client {
 
 /// The arguments of `query`.
 #[derive(Debug, Args)]
-pub struct QueryArgs {
+pub(crate) struct QueryArgs {
     #[command(flatten)]
     pub to: DsnArgs,
     /// The SQL to run; without it and --file, psql reads from stdin
@@ -442,7 +442,7 @@ pub struct QueryArgs {
 
 /// The arguments of `remove`.
 #[derive(Debug, Args)]
-pub struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Confirm with the cluster's name instead of being asked for it
@@ -458,7 +458,7 @@ pub struct RemoveArgs {
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     /// Readable text
     Pretty,
     /// JSON
@@ -471,7 +471,7 @@ pub enum Output {
 
 /// The arguments of `events`.
 #[derive(Debug, Args)]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The member to query [default: this configuration's member]
@@ -490,7 +490,7 @@ pub struct EventsArgs {
 
 /// The arguments of `explain`.
 #[derive(Debug, Args)]
-pub struct ExplainArgs {
+pub(crate) struct ExplainArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The time to explain, such as 2026-12-24T03:00:12+01:00; local time if it has no offset [default: now]
@@ -503,7 +503,7 @@ pub struct ExplainArgs {
 
 /// The arguments of `switchover`.
 #[derive(Debug, Args)]
-pub struct SwitchoverArgs {
+pub(crate) struct SwitchoverArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The current primary; the switchover is refused if another member is the primary
@@ -526,7 +526,7 @@ pub struct SwitchoverArgs {
 /// The arguments of `flush`.
 #[derive(Debug, Args)]
 #[command(override_usage = "primacy flush [OPTIONS] [SCOPE] [MEMBERS]... <restart|switchover>")]
-pub struct FlushArgs {
+pub(crate) struct FlushArgs {
     #[command(flatten)]
     pub of: Members,
     /// Accepted for patronictl compatibility; the command never asks for confirmation
@@ -536,7 +536,7 @@ pub struct FlushArgs {
 
 /// The arguments of `failover`.
 #[derive(Debug, Args)]
-pub struct FailoverArgs {
+pub(crate) struct FailoverArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The standby to promote [default: the one with the most WAL]
@@ -556,7 +556,7 @@ pub struct FailoverArgs {
 
 /// The arguments of `promote-cluster`, which `demote-cluster` has too.
 #[derive(Debug, Args)]
-pub struct PromoteArgs {
+pub(crate) struct PromoteArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long to wait for the leader's new role; the change continues in the background after that
@@ -573,7 +573,7 @@ pub struct PromoteArgs {
 /// The arguments of `demote-cluster`.
 #[derive(Debug, Args)]
 #[command(group(clap::ArgGroup::new("upstream").required(true).multiple(true)))]
-pub struct DemoteArgs {
+pub(crate) struct DemoteArgs {
     #[command(flatten)]
     pub common: PromoteArgs,
     /// The server to replicate from, or several separated by commas, of which the primary is used
@@ -592,7 +592,7 @@ pub struct DemoteArgs {
 
 /// The arguments of `pause`.
 #[derive(Debug, Args)]
-pub struct PauseArgs {
+pub(crate) struct PauseArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Resume automatically at this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
@@ -608,7 +608,7 @@ pub struct PauseArgs {
 
 /// The arguments of `edit-config`.
 #[derive(Debug, Args)]
-pub struct EditArgs {
+pub(crate) struct EditArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Set a key, such as ttl=10 or postgresql.use_pg_rewind=true; an empty value removes the key
@@ -633,7 +633,7 @@ pub struct EditArgs {
 
 /// The arguments of `reload`.
 #[derive(Debug, Args)]
-pub struct ReloadArgs {
+pub(crate) struct ReloadArgs {
     #[command(flatten)]
     pub of: Members,
     /// Reload only members with this role
@@ -646,7 +646,7 @@ pub struct ReloadArgs {
 
 /// The arguments of `reinit`.
 #[derive(Debug, Args)]
-pub struct ReinitArgs {
+pub(crate) struct ReinitArgs {
     #[command(flatten)]
     pub of: Members,
     /// Clone the primary with pg_basebackup, ignoring create_replica_methods and clonefrom tags
@@ -668,7 +668,7 @@ pub struct ReinitArgs {
 
 /// The arguments of `rebuild-store`.
 #[derive(Debug, Args)]
-pub struct RebuildArgs {
+pub(crate) struct RebuildArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Check these hosts too, at this member's ports; needed if this host has no record of the members
@@ -681,7 +681,7 @@ pub struct RebuildArgs {
 
 /// The arguments of `procedure`.
 #[derive(Debug, Args)]
-pub struct ProcedureArgs {
+pub(crate) struct ProcedureArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Print each step until it has ended, and exit with its result
@@ -700,7 +700,7 @@ pub struct ProcedureArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct UpgradePostgresArgs {
+pub(crate) struct UpgradePostgresArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The new major version, such as 18

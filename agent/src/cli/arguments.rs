@@ -5,12 +5,12 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The configuration file that `PATRONICTL_CONFIG_FILE` names.
-pub fn ctl_file() -> Option<PathBuf> {
+pub(crate) fn ctl_file() -> Option<PathBuf> {
     std::env::var_os("PATRONICTL_CONFIG_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// patronictl's default configuration file, if it exists.
-pub fn default_ctl_file() -> Option<PathBuf> {
+pub(crate) fn default_ctl_file() -> Option<PathBuf> {
     let configured = std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let dir = configured.or_else(|| Some(std::env::home_dir()?.join(".config")))?;
     Some(dir.join("patroni/patronictl.yaml")).filter(|path| path.is_file())
@@ -46,7 +46,7 @@ fn move_leading_options(words: &mut [OsString]) {
 }
 
 /// Rewrites a Patroni command line into this program's syntax. The first word is the program's name.
-pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
+pub(crate) fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     // A directory counts as a configuration only if its path has several components, as in `./conf`.
     // Otherwise a subcommand could be mistaken for a directory of the same name.
     let is_config = |path: &Path| is_yaml(path) || path.is_dir() && path.components().count() > 1;

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
-pub enum BackupCommand {
+pub(crate) enum BackupCommand {
     /// Check a repository from every member, enable archiving and the schedule, and take the first backup
     ///
     /// Enabling archiving needs one rolling restart. Repeat the command after an interruption, or to change a setting; omitted
@@ -72,7 +72,7 @@ pub enum BackupCommand {
 
 /// The arguments of `backup setup`.
 #[derive(Debug, Args)]
-pub struct SetupArgs {
+pub(crate) struct SetupArgs {
     #[command(flatten)]
     pub config: Config,
     /// A directory that all members share, or s3://BUCKET/PATH
@@ -112,7 +112,7 @@ pub struct SetupArgs {
 /// How a repository is read, for `backup setup`, `restore` and `init --from-backup`.
 #[derive(Debug, Args)]
 #[group(id = "repository_access", multiple = true)]
-pub struct Access {
+pub(crate) struct Access {
     /// The name of the cluster's backups in the repository [default: the cluster's name]
     #[arg(long, value_name = "NAME")]
     stanza: Option<String>,
@@ -142,7 +142,7 @@ pub struct Access {
 /// The arguments of `restore`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("action").required(true))]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub config: Config,
     /// A time with its zone, such as '2026-12-24 02:59+01', an LSN, the name of a restore point, or latest
@@ -196,7 +196,7 @@ fn given<const N: usize>(keys: [(&str, Value); N]) -> Section {
 
 impl Access {
     /// The given keys of `primacy.backup`.
-    pub fn section(&self, repository: Option<&str>) -> Section {
+    pub(crate) fn section(&self, repository: Option<&str>) -> Section {
         let options = self
             .options
             .iter()
@@ -218,7 +218,7 @@ impl Access {
     }
 
     /// Reads the files with the secrets.
-    pub fn secrets(&self) -> Result<Secrets, Failure> {
+    pub(crate) fn secrets(&self) -> Result<Secrets, Failure> {
         let mut secrets = Secrets {
             encryption_key: self.encryption_key_file.as_deref().map(read_secret).transpose()?,
             ..Secrets::default()
@@ -242,7 +242,7 @@ impl Access {
 
 impl SetupArgs {
     /// The given keys of `primacy.backup`.
-    pub fn section(&self) -> Section {
+    pub(crate) fn section(&self) -> Section {
         let mut section = self.access.section(self.repository.as_deref());
         section.extend(given([
             ("full_every", json!(self.full_every)),

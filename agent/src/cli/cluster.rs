@@ -3,12 +3,12 @@
 use super::args::{Cluster, Members, Role};
 use super::failure::Failure;
 use crate::config::{ClientOptions, Endpoint, Settings, Source};
-pub use crate::control::access::{read_cluster, read_store, store_client};
+pub(super) use crate::control::access::{read_cluster, read_store, store_client};
 use crate::host::service_user;
 use crate::store::directory::{Contents, Member};
 
 /// The configuration named by `-c` or by patronictl's environment variable, or else a default one.
-pub fn source(cluster: &Cluster) -> Source {
+pub(super) fn source(cluster: &Cluster) -> Source {
     let options = ClientOptions {
         scope: cluster.scope.clone(),
         store: cluster.dcs_url.clone(),
@@ -20,7 +20,7 @@ pub fn source(cluster: &Cluster) -> Source {
 }
 
 /// Refuses a client configuration. Other errors in the configuration are left to the command.
-pub fn check_member(cluster: &Cluster) -> Result<(), Failure> {
+pub(super) fn check_member(cluster: &Cluster) -> Result<(), Failure> {
     if !settings(cluster).is_ok_and(|settings| settings.client_only) {
         return Ok(());
     }
@@ -31,7 +31,7 @@ pub fn check_member(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Reads the settings, and checks that they belong to the cluster named on the command line, if any.
-pub fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
+pub(super) fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
     let settings = read_settings(&source(cluster))?;
     match cluster.scope.as_ref().filter(|scope| **scope != settings.scope) {
         Some(other) => Err(Failure::not_done(format!(
@@ -44,7 +44,7 @@ pub fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
 
 /// Reads the settings, and returns them with the member names from the command line. The first positional argument
 /// counts as a member name unless it is the cluster's name. With a client configuration it always is, as in patronictl.
-pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Failure> {
+pub(super) fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Failure> {
     let settings = read_settings(&source(&args.cluster))?;
     let first = args.cluster.scope.iter().filter(|first| **first != settings.scope);
     let names = first.chain(&args.members).cloned().collect();
@@ -52,19 +52,19 @@ pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Fai
 }
 
 /// Reads the settings without the dynamic configuration.
-pub fn read_settings(source: &Source) -> Result<Settings, Failure> {
+pub(super) fn read_settings(source: &Source) -> Result<Settings, Failure> {
     let (settings, _) = source.read(None).map_err(Failure::not_done)?;
     service_user::record_configuration(settings.file.as_deref(), &settings.postgres.data_dir);
     Ok(settings)
 }
 
 /// Whether the member has `role` according to the store.
-pub fn has_role(contents: &Contents, name: &str, role: Role) -> bool {
+pub(super) fn has_role(contents: &Contents, name: &str, role: Role) -> bool {
     role == Role::Any || (contents.leader_name() == Some(name)) == (role == Role::Primary)
 }
 
 /// The REST endpoint of a member whose agent is running.
-pub fn endpoint(contents: &Contents, name: &str) -> Result<Endpoint, Failure> {
+pub(super) fn endpoint(contents: &Contents, name: &str) -> Result<Endpoint, Failure> {
     contents.members.get(name).and_then(Member::api_endpoint).ok_or_else(|| {
         Failure::not_done(format!(
             "{name} is not a running member; check the name with `primacy list`, and start its agent"
@@ -73,7 +73,7 @@ pub fn endpoint(contents: &Contents, name: &str) -> Result<Endpoint, Failure> {
 }
 
 /// The named members, or all if `names` is empty, that have `role`, with their REST endpoints. The leader comes last.
-pub fn members(
+pub(super) fn members(
     contents: &Contents,
     names: &[String],
     role: Role,
@@ -91,6 +91,6 @@ pub fn members(
 }
 
 /// The failure for a selection of members that is empty.
-pub fn no_matching_member() -> Failure {
+pub(super) fn no_matching_member() -> Failure {
     Failure::not_done("no running member matches; `primacy list` shows the members and their roles")
 }

@@ -10,20 +10,20 @@ use crate::store::snapshot::Snapshot;
 use crate::store::{StoreClient, addresses};
 
 /// The addresses of all known database members, including those that are down.
-pub struct Routes<'a> {
+pub(super) struct Routes<'a> {
     settings: &'a Settings,
     members: Vec<MemberUrls>,
 }
 
 impl<'a> Routes<'a> {
-    pub fn new(settings: &'a Settings, snapshot: &Snapshot) -> Routes<'a> {
+    pub(super) fn new(settings: &'a Settings, snapshot: &Snapshot) -> Routes<'a> {
         let mut known = addresses::known(settings, &snapshot.contents, &snapshot.view);
         known.extend(snapshot.contents.members.iter().map(|(name, it)| (name.clone(), Some(it.urls()))));
         Routes { settings, members: known.into_values().flatten().collect() }
     }
 
     /// Reads the members from the store, or else from this host's files.
-    pub async fn read(settings: &'a Settings) -> Routes<'a> {
+    pub(super) async fn read(settings: &'a Settings) -> Routes<'a> {
         let snapshot = async { Snapshot::read(&StoreClient::for_command(settings).ok()?).await.ok() };
         Routes::new(settings, &snapshot.await.unwrap_or_default())
     }
@@ -41,7 +41,7 @@ impl<'a> Routes<'a> {
     }
 
     /// The target of a connection without the proxy.
-    pub fn direct(&self) -> Result<Target, Failure> {
+    pub(super) fn direct(&self) -> Result<Target, Failure> {
         Ok(Target::members(
             self.addresses(|it| &it.conn_url)?,
             self.settings.pki.as_ref().map(|_| CA_CERTIFICATE),
@@ -49,7 +49,7 @@ impl<'a> Routes<'a> {
     }
 
     /// The command that sets up the proxy on an application's host.
-    pub fn proxy_command(&self) -> Result<String, Failure> {
+    pub(super) fn proxy_command(&self) -> Result<String, Failure> {
         let pki = self.settings.pki.as_ref().ok_or_else(|| {
             Failure::not_done(
                 "this configuration has no cluster CA (primacy.tls). Run the command on a member of a cluster that `primacy init` \
@@ -62,7 +62,7 @@ impl<'a> Routes<'a> {
     }
 
     /// Both routes, for the output of `init` and `join`. `dsn` is the command that prints the direct string.
-    pub fn help(&self, dsn: &str) -> Option<String> {
+    pub(super) fn help(&self, dsn: &str) -> Option<String> {
         Some(format!(
             "Applications need a role with a password. To connect through the proxy, run this on each of their hosts:\n\n  {}\n\n\
              For a proxy with a pooler, which hides planned changes from them, `primacy token --pooler` prints the command.\n\

@@ -10,7 +10,7 @@ use crate::doctor::rules::{Skip, judge};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-pub async fn run(args: &DoctorArgs) -> Code {
+pub(super) async fn run(args: &DoctorArgs) -> Code {
     match examine(args).await {
         Ok(Verdict::Ok | Verdict::Skipped) => Code::Done,
         Ok(Verdict::Warning) => Code::NotDone,

@@ -10,7 +10,7 @@ use crate::config::{STORE, Settings};
 use crate::store::snapshot::Snapshot;
 use std::io::IsTerminal as _;
 
-pub async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> {
+pub(super) async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let Some(client) = client else { return print_line(&find(&settings, args).await?) };
     let routes = Routes::new(&settings, &survey::read(&settings, &args.fallback.agents).await?.snapshot);
@@ -30,7 +30,7 @@ pub async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> 
 }
 
 /// The connection string of the member that `args` select.
-pub async fn find(settings: &Settings, args: &DsnArgs) -> Result<String, Failure> {
+pub(super) async fn find(settings: &Settings, args: &DsnArgs) -> Result<String, Failure> {
     let survey::Survey { mut snapshot, from_agents } = survey::read(settings, &args.fallback.agents).await?;
     if from_agents {
         let contents = &mut snapshot.contents;

@@ -17,7 +17,7 @@ use std::{env, fs};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn show(args: &FormatArgs) -> Result<(), Failure> {
+pub(super) async fn show(args: &FormatArgs) -> Result<(), Failure> {
     let stored = stored(&store_client(&settings(&args.cluster)?)?).await?;
     let text = match args.output {
         Output::Json => Value::Object(stored.section).to_string(),
@@ -29,7 +29,7 @@ pub async fn show(args: &FormatArgs) -> Result<(), Failure> {
     print(text.trim_end())
 }
 
-pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
+pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
     let client = store_client(&settings(&args.cluster)?)?;
     let before = stored(&client).await?;
     let after = edited_config(args, &before.section)?;

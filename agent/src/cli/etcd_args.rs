@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
-pub enum EtcdCommand {
+pub(crate) enum EtcdCommand {
     /// List etcd's members with their role, latency and database size; fails unless etcd accepts writes
     Status {
         #[command(flatten)]
@@ -69,7 +69,7 @@ pub enum EtcdCommand {
 }
 
 /// Parses a host name or an IP address.
-pub fn host(text: &str) -> Result<String, &'static str> {
+pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let host = text.trim().trim_matches(['[', ']']);
     crate::config::is_host(host)
         .then(|| host.to_owned())
@@ -78,7 +78,7 @@ pub fn host(text: &str) -> Result<String, &'static str> {
 
 /// The option that selects the configuration.
 #[derive(Debug, Args)]
-pub struct Config {
+pub(crate) struct Config {
     /// This host's configuration file
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -86,7 +86,7 @@ pub struct Config {
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// A table
     Pretty,
     /// JSON

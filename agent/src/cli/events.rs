@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 use std::ops::ControlFlow;
 
-pub async fn events(args: &EventsArgs) -> Result<(), Failure> {
+pub(super) async fn events(args: &EventsArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let address = match &args.member {
         Some(name) => endpoint(&read_cluster(&settings).await?.contents, name)?,
@@ -29,7 +29,7 @@ pub async fn events(args: &EventsArgs) -> Result<(), Failure> {
 }
 
 /// The ID of the member's most recent event; 0 if it has none.
-pub async fn last_id(rest: &Rest, address: &Endpoint) -> Result<u64, Failure> {
+pub(super) async fn last_id(rest: &Rest, address: &Endpoint) -> Result<u64, Failure> {
     let mut last_id = 0;
     for_each(rest, address, "follow=false", |line| {
         last_id = parse(line)["id"].as_u64().unwrap_or(last_id);
@@ -40,12 +40,12 @@ pub async fn last_id(rest: &Rest, address: &Endpoint) -> Result<u64, Failure> {
 }
 
 /// Parses an event line. An invalid line becomes null.
-pub fn parse(line: &str) -> Value {
+pub(super) fn parse(line: &str) -> Value {
     serde_json::from_str(line).unwrap_or_default()
 }
 
 /// Passes each of the member's events, as a line of JSON, to `handle` until it breaks or the stream ends.
-pub async fn for_each(
+pub(super) async fn for_each(
     rest: &Rest,
     address: &Endpoint,
     query: &str,
@@ -90,7 +90,7 @@ impl Lines {
 }
 
 /// Formats an event as its time and message. An invalid line is only escaped.
-pub fn format_event(line: &str) -> String {
+pub(super) fn format_event(line: &str) -> String {
     let event = parse(line);
     match (event["at"].as_str(), event["sentence"].as_str()) {
         (Some(at), Some(sentence)) => printable(&format!("{at}  {sentence}")),

@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
 
-pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &ExplainArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let run_dir = settings.postgres.run_dir();
     let read = |name: &str| match fs::read(run_dir.join(name)) {

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The candidate contacts the other members, and then waits at least 20 s for the outcome.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn run(args: &FailoverArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &FailoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let mut snapshot = read(&settings).await?;
     let contents = &snapshot.contents;

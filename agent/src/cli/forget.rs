@@ -7,7 +7,7 @@ use super::terminal::print_line;
 use crate::config::STORE;
 use crate::store::hosts;
 
-pub async fn run(args: &Members) -> Result<(), Failure> {
+pub(super) async fn run(args: &Members) -> Result<(), Failure> {
     let (settings, names) = settings_and_names(args)?;
     if names.is_empty() {
         return Err(Failure::not_done("name the members that have been removed"));

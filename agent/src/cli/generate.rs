@@ -37,7 +37,7 @@ const HEADER: &str = "\
 # 3. Run `primacy adopt --dry-run`. Then stop PostgreSQL, and run `primacy adopt`.
 ";
 
-pub fn run(args: &GenerateArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &GenerateArgs) -> Result<(), Failure> {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     // Without a default route, the host name is the best guess.
     let address = own_address().unwrap_or_else(|_| host.trim().to_owned());

@@ -35,7 +35,7 @@ const GROUPS: &[Group] = &[
     Group { heading: "Other commands", commands: &["version", "completions", "man"] },
 ];
 
-pub const BACKUP_EXAMPLES: &str = "\
+pub(crate) const BACKUP_EXAMPLES: &str = "\
 Examples:
   # Set up backups in a directory that all members share
   primacy backup setup --repository /mnt/backups
@@ -46,7 +46,7 @@ Examples:
   # Test a restore of the newest backup
   primacy backup verify";
 
-pub const BACKUP_SETUP_EXAMPLES: &str = "\
+pub(crate) const BACKUP_SETUP_EXAMPLES: &str = "\
 Examples:
   # Use a directory that all members share
   primacy backup setup --repository /mnt/backups
@@ -58,7 +58,7 @@ Examples:
   # Keep 30 days, and test a restore every week
   primacy backup setup --retention 30d --verify-every 7d";
 
-pub const RESTORE_EXAMPLES: &str = "\
+pub(crate) const RESTORE_EXAMPLES: &str = "\
 Examples:
   # Restore a copy from before a mistake, and print its name
   primacy restore --to '2026-12-24 02:59+01'
@@ -67,14 +67,14 @@ Examples:
   # Or make it the cluster's data, and discard all later commits
   primacy restore --accept COPY";
 
-pub const UPGRADE_EXAMPLES: &str = "\
+pub(crate) const UPGRADE_EXAMPLES: &str = "\
 Examples:
   # After installing a new tarball; packages run this themselves
   primacy upgrade
   # After installing a minor release of PostgreSQL on all members
   primacy restart --rolling";
 
-pub const UPGRADE_POSTGRES_EXAMPLES: &str = "\
+pub(crate) const UPGRADE_POSTGRES_EXAMPLES: &str = "\
 Examples:
   # Check and rehearse the upgrade while the cluster serves
   primacy upgrade-postgres --to 18 --check
@@ -83,7 +83,7 @@ Examples:
   # Afterwards, delete the directories of the old version
   primacy upgrade-postgres --delete-old";
 
-pub const EDIT_CONFIG_EXAMPLES: &str = "\
+pub(crate) const EDIT_CONFIG_EXAMPLES: &str = "\
 Examples:
   # Set a PostgreSQL parameter on all members
   primacy edit-config --pg work_mem=8MB
@@ -95,7 +95,7 @@ Examples:
   primacy restart --rolling --pending";
 
 /// Groups the commands by task in the help of `root`. clap has only one heading for them.
-pub fn with_groups(root: Command) -> Command {
+pub(crate) fn with_groups(root: Command) -> Command {
     let groups: String = GROUPS.iter().map(|group| render(&root, group)).collect();
     root.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"

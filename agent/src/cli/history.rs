@@ -20,7 +20,7 @@ const CAUSE: usize = CHANGES.len();
 
 const LOSSES: [&str; 3] = ["Member", "Detected at", "Details"];
 
-pub async fn history(shown: &FormatArgs) -> Result<(), Failure> {
+pub(super) async fn history(shown: &FormatArgs) -> Result<(), Failure> {
     let settings = settings(&shown.cluster)?;
     let snapshot = read_cluster(&settings).await?;
     let changes = changes(&snapshot);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The arguments of `init`.
 #[derive(Debug, clap::Args)]
-pub struct InitArgs {
+pub(crate) struct InitArgs {
     /// The cluster's name
     #[arg(long, default_value = "main")]
     scope: String,
@@ -64,7 +64,7 @@ pub struct InitArgs {
     access: super::backup_args::Access,
 }
 
-pub async fn run(args: &InitArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &InitArgs) -> Result<(), Failure> {
     let mut shared = Section::new();
     if !args.etcd.is_empty() {
         let mut etcd = json!({"hosts": args.etcd});

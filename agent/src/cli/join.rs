@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// The arguments of `join`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("credential"))]
-pub struct JoinArgs {
+pub(crate) struct JoinArgs {
     /// The REST addresses of members; the first one that is running is used
     #[arg(required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = endpoint)]
     members: Vec<Endpoint>,
@@ -43,7 +43,7 @@ pub struct JoinArgs {
     start: StartArgs,
 }
 
-pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let text = args.token_file.as_deref().map(read_secret).transpose()?.or_else(|| args.token.clone());
     let token = Token::parse(&text.map_or_else(ask_token, Ok)?)?;
     let application =

@@ -23,12 +23,12 @@ use std::time::Duration;
 
 /// How the members are ordered.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub(super) enum Order {
     ByName,
     LeaderFirst,
 }
 
-pub async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
+pub(super) async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
     let Some(every) = args.watch_interval.or(args.watch.then_some(2)) else {
         return print(&render(args, order).await?);
     };

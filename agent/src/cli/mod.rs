@@ -3,7 +3,7 @@
 
 mod adopt_args;
 mod args;
-pub mod arguments;
+pub(crate) mod arguments;
 mod backup;
 mod backup_args;
 mod cluster;
@@ -18,7 +18,7 @@ mod explain;
 mod failover;
 mod forget;
 mod generate;
-pub mod help;
+pub(crate) mod help;
 mod history;
 mod init;
 mod join;
@@ -50,15 +50,15 @@ mod version;
 
 use crate::control::failure;
 use args::Members;
-pub use args::{Cli, Command};
+pub(crate) use args::{Cli, Command};
 use clap::CommandFactory as _;
-pub use failure::Code;
+pub(crate) use failure::Code;
 use failure::Failure;
 use std::io::Write as _;
 use std::path::Path;
 
 /// Runs any command except `agent`, and returns its exit code.
-pub async fn run(command: Command) -> Code {
+pub(crate) async fn run(command: Command) -> Code {
     if let Some(Err(failure)) = own_member(&command).map(cluster::check_member) {
         // For `doctor`, the code 1 would mean a warning.
         let code = failure.report();

@@ -32,7 +32,7 @@ impl Operator for Terminal {
     }
 }
 
-pub async fn adopt(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
+pub(super) async fn adopt(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     become_owner_of(&settings(cluster)?.postgres.data_dir)?;
     let adoption = Adoption {
         operator: &Terminal,
@@ -67,11 +67,11 @@ async fn check_host(settings: &Settings, report: &mut Report) {
     report.ignored.extend(checks::ignored(settings).await.iter().map(ToString::to_string));
 }
 
-pub async fn rebuild(args: &RebuildArgs) -> Result<(), Failure> {
+pub(super) async fn rebuild(args: &RebuildArgs) -> Result<(), Failure> {
     rebuild::run(&Terminal, settings(&args.cluster)?, &args.hosts, args.accept_loss).await
 }
 
-pub async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
+pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let removal = remove::Removal {
         confirm: args.confirm.clone(),

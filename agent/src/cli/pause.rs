@@ -16,7 +16,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub async fn pause(args: &PauseArgs) -> Result<(), Failure> {
+pub(super) async fn pause(args: &PauseArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     super::dynamic::store(&args.cluster, &settings, enable(args.until, args.reason.as_deref())).await?;
     wait_for_members(&settings, true).await?;
@@ -24,7 +24,7 @@ pub async fn pause(args: &PauseArgs) -> Result<(), Failure> {
     print(&format!("maintenance mode is on: no automatic failover, start or stop of PostgreSQL until {end}"))
 }
 
-pub async fn resume(cluster: &Cluster) -> Result<(), Failure> {
+pub(super) async fn resume(cluster: &Cluster) -> Result<(), Failure> {
     let settings = settings(cluster)?;
     super::dynamic::store(cluster, &settings, disable()).await?;
     wait_for_members(&settings, false).await?;

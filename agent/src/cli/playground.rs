@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The arguments of `playground`.
 #[derive(Debug, clap::Args)]
-pub struct PlaygroundArgs {
+pub(crate) struct PlaygroundArgs {
     /// Use the first 12 free ports from this one on
     #[arg(long, default_value_t = 15432, value_parser = clap::value_parser!(u16).range(1024..))]
     port: u16,
@@ -23,7 +23,7 @@ pub struct PlaygroundArgs {
     etcd_bin: Option<PathBuf>,
 }
 
-pub async fn run(args: &PlaygroundArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &PlaygroundArgs) -> Result<(), Failure> {
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
     let mut signals =
         kinds.map(signal).into_iter().collect::<Result<Vec<_>, _>>().map_err(Failure::not_done)?;

@@ -9,7 +9,7 @@ use crate::procedure::command::{abort, describe, follow, result, title, unreadab
 use crate::store::directory::Contents;
 use crate::store::procedure::{find, is_unreadable};
 
-pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let contents = read_cluster(&settings).await?.contents;
     if is_unreadable(&contents) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// Readable text
     Pretty,
     /// JSON
@@ -21,7 +21,7 @@ pub enum Format {
 
 /// The arguments that apply after the files have been written.
 #[derive(Debug, clap::Args)]
-pub struct StartArgs {
+pub(super) struct StartArgs {
     /// Only write the files; do not enable or start the systemd service
     #[arg(long)]
     no_start: bool,
@@ -37,12 +37,12 @@ pub struct StartArgs {
 }
 
 /// Parses the name of a site.
-pub fn site(text: &str) -> Result<String, String> {
+pub(super) fn site(text: &str) -> Result<String, String> {
     primacy_config::sites::check_name(text).map(|()| text.to_owned())
 }
 
 /// Parses a member's REST address. The port is optional.
-pub fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
+pub(super) fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
     let host = text.trim().trim_start_matches("https://").trim_end_matches('/');
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     let url = if has_port {
@@ -53,13 +53,13 @@ pub fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
     url.parse().map_err(|_| "expected HOST or HOST:PORT, with brackets around an IPv6 address")
 }
 
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let duration = parse_duration(text).filter(|duration| !duration.is_zero());
     duration.ok_or_else(|| "expected a duration such as 90s, 30min, 24h or 7d".to_owned())
 }
 
 /// A member whose files exist, and whose service has been started if that was possible and wanted.
-pub struct Provisioned<'a> {
+pub(super) struct Provisioned<'a> {
     installed: &'a Installed,
     unit: Option<String>,
     /// What the member is, if it has been started.
@@ -67,7 +67,10 @@ pub struct Provisioned<'a> {
 }
 
 impl Provisioned<'_> {
-    pub async fn start<'a>(installed: &'a Installed, args: &StartArgs) -> Result<Provisioned<'a>, Failure> {
+    pub(super) async fn start<'a>(
+        installed: &'a Installed,
+        args: &StartArgs,
+    ) -> Result<Provisioned<'a>, Failure> {
         let unit = service::unit(installed);
         let mut role = None;
         if let Some(unit) = unit.as_ref().filter(|_| !args.no_start) {
@@ -80,11 +83,11 @@ impl Provisioned<'_> {
         Ok(Provisioned { installed, unit, role })
     }
 
-    pub fn is_started(&self) -> bool {
+    pub(super) fn is_started(&self) -> bool {
         self.role.is_some()
     }
 
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let Installed { settings, config, is_new, .. } = self.installed;
         json!({
             "changed": is_new,
@@ -98,7 +101,7 @@ impl Provisioned<'_> {
     }
 
     /// The member's state, or how to start it.
-    pub fn summary(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let Installed { settings, config, account, is_new } = self.installed;
         let name = &settings.name;
         let scope = &settings.scope;
@@ -121,7 +124,7 @@ impl Provisioned<'_> {
     }
 
     /// The command line that runs `primacy WORDS` for this member.
-    pub fn command(&self, words: &str) -> String {
+    pub(super) fn command(&self, words: &str) -> String {
         let Installed { config, account, .. } = self.installed;
         let path = quoted(&config.to_string_lossy());
         let option = if config == Path::new(DEFAULT_PATH) { String::new() } else { format!(" -c {path}") };
@@ -129,7 +132,7 @@ impl Provisioned<'_> {
     }
 
     /// How the operator connects to the first member.
-    pub fn connection_help(&self) -> String {
+    pub(super) fn connection_help(&self) -> String {
         let psql = match (self.installed.account.is_other(), self.installed.settings.postgres.connect.port) {
             (true, 5432) => "sudo -u postgres psql".to_owned(),
             (true, port) => format!("sudo -u postgres psql -p {port}"),
@@ -143,7 +146,7 @@ impl Provisioned<'_> {
 }
 
 /// A token with the members that accept it.
-pub struct Invitation {
+pub(super) struct Invitation {
     /// The cluster has sites.
     pub needs_site: bool,
     pub token: Token,
@@ -156,14 +159,14 @@ impl Invitation {
         format!("sudo primacy join {}", quoted(&members.join(",")))
     }
 
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let members: Vec<String> = self.members.iter().map(ToString::to_string).collect();
         // Scripts run this command without any input.
         let command = format!("{} --token {}", self.command(), self.token.encode());
         json!({"token": self.token.encode(), "members": members, "expires": self.token.expires(), "command": command})
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         format!(
             "To add a host, run this command on it{}:\n\n  {}{}\n\nIt asks for this token. Keep it secret; it expires at {}.\n\n  {}",
             if self.needs_site { ", with the name of its site" } else { "" },
@@ -176,18 +179,18 @@ impl Invitation {
 }
 
 /// Quotes a word for the shell, if it needs that.
-pub fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:-".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Reads the join token from the terminal, or else from stdin.
-pub fn ask_token() -> Result<String, Failure> {
+pub(super) fn ask_token() -> Result<String, Failure> {
     prompt("Join token:").map_or_else(|| read_secret(Path::new("-")), Ok)
 }
 
 /// Reads a secret from a file, or from stdin if the path is `-`. A byte order mark and the final line break are dropped.
-pub fn read_secret(path: &Path) -> Result<String, Failure> {
+pub(super) fn read_secret(path: &Path) -> Result<String, Failure> {
     let text = super::terminal::read_input(path)?;
     Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// The arguments of `proxy`. Each option replaces the key of the same name in the `proxy` section.
 #[derive(Clone, Debug, Default, Args)]
-pub struct ProxyArgs {
+pub(crate) struct ProxyArgs {
     /// Configuration file with scope, a store and a proxy section, or any member's file [default: PRIMACY_* and
     /// PATRONI_* environment variables, then /etc/primacy/primacy.yml]
     config: Option<PathBuf>,
@@ -45,7 +45,7 @@ pub struct ProxyArgs {
 }
 
 /// Runs the proxy until it is told to stop.
-pub async fn run(args: &ProxyArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &ProxyArgs) -> Result<(), Failure> {
     let (configuration, use_store) = args.read().map_err(Failure::not_done)?;
     let settings = &configuration.settings;
     for key in settings.unknown.iter().filter(|_| settings.client_only) {
@@ -55,7 +55,11 @@ pub async fn run(args: &ProxyArgs) -> Result<(), Failure> {
 }
 
 /// Checks the file of a standalone proxy. Returns `None` if it is a member's file or has no `proxy` section.
-pub async fn validate(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Option<Result<(), Failure>> {
+pub(super) async fn validate(
+    path: Option<&Path>,
+    ignore_ports: bool,
+    strict: bool,
+) -> Option<Result<(), Failure>> {
     let args = ProxyArgs { config: path.map(Path::to_owned), ..ProxyArgs::default() };
     let document = Source::of(path).document()?;
     let is_member = ["postgresql", "primacy", "name"].iter().any(|key| !document[key].is_null());

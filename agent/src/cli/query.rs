@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Replaces this process with psql, so it returns only on failure.
-pub async fn run(args: &QueryArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &QueryArgs) -> Result<(), Failure> {
     let settings = settings(&args.to.cluster)?;
     let dsn = dsn::find(&settings, &args.to).await?;
     let options = settings.postgres.superuser.libpq_options(&settings.postgres.run_dir());

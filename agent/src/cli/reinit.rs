@@ -12,7 +12,7 @@ use crate::http::{self, Answer};
 use serde_json::json;
 use std::ops::ControlFlow;
 
-pub async fn run(args: &ReinitArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
     let (settings, mut names) = settings_and_names(&args.of)?;
     if args.of.cluster.scope.is_none() {
         names.push(settings.name.to_string());

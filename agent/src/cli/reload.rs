@@ -14,7 +14,7 @@ use tokio::time::timeout;
 /// How long to wait for the outcome. A reload runs several PostgreSQL commands, each with a timeout of 10 s.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let (settings, names) = settings_and_names(&args.of)?;
     if names == [settings.name.as_str()] && args.role == Role::Any {
         // Only the local member is named. Its address is in the configuration file, so skip the store, which

@@ -88,7 +88,7 @@ async fn observe(settings: &Settings, set: &StatefulSet) -> Result<Option<Facts>
 }
 
 /// Runs until all pods are current and ready. It keeps no state, so it can be repeated.
-pub async fn run(cluster: &Cluster) -> Result<(), Failure> {
+pub(super) async fn run(cluster: &Cluster) -> Result<(), Failure> {
     // As PID 1, the process would otherwise ignore the deletion of its Job.
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::not_done)?;
     tokio::select! {

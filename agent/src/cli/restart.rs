@@ -22,7 +22,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
     let (settings, named) = settings_and_names(&args.of)?;
     let contents = read_cluster(&settings).await?.contents;
     if named.is_empty()
@@ -115,7 +115,7 @@ async fn restart_in_order(
 }
 
 /// `primacy flush restart`.
-pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
+pub(super) async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
     for (name, address) in members(&read_cluster(settings).await?.contents, names, Role::Any)? {
         let response = http::delete(&settings.rest, &address, "/restart").await;
         match response.map_err(|error| Failure::request_failed(&address, error))? {

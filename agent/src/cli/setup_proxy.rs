@@ -26,7 +26,7 @@ Prepared statements need PgBouncer 1.21 or later. With this one, turn them off i
 
 /// The arguments of `setup-proxy`.
 #[derive(Debug, clap::Args)]
-pub struct SetupProxyArgs {
+pub(crate) struct SetupProxyArgs {
     /// The REST addresses of members; one that is running names the others
     #[arg(required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = endpoint)]
     members: Vec<Endpoint>,
@@ -71,7 +71,7 @@ pub struct SetupProxyArgs {
     output: Format,
 }
 
-pub async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
     let files = ProxyFiles::at(&args.config)?;
     let ProxyFiles { config, ca } = &files;
     if args.update_ca {

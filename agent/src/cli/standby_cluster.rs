@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
+pub(super) async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let snapshot = read_cluster(&settings).await?;
     check_state(&snapshot, false)?;
@@ -51,7 +51,7 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     )
 }
 
-pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
+pub(super) async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
     // Other tools expect a single port to be a number.
     let port = args.port.as_ref().map(|text| text.parse::<u16>().map_or_else(|_| json!(text), Value::from));
     let section = json!({

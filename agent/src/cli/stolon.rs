@@ -22,7 +22,7 @@ const OVERRIDDEN: [&str; 8] = [
 ];
 
 /// A member's configuration, without passwords.
-pub struct Conversion {
+pub(super) struct Conversion {
     /// The configuration.
     pub document: Section,
     /// One line for each key of the specification that has no equivalent.
@@ -30,7 +30,7 @@ pub struct Conversion {
 }
 
 /// The settings that a keeper takes from its command line, as far as its directory shows them.
-pub struct Keeper {
+pub(super) struct Keeper {
     uid: Option<String>,
     data_dir: String,
     /// The superuser and the replication role, each with its authentication method.
@@ -39,7 +39,7 @@ pub struct Keeper {
 
 impl Keeper {
     /// Reads the keeper's `--data-dir`. Without one, the values are examples for the operator to correct.
-    pub fn read(dir: Option<&Path>) -> anyhow::Result<Keeper> {
+    pub(super) fn read(dir: Option<&Path>) -> anyhow::Result<Keeper> {
         let mut roles = ["stolon", "repluser"].map(|name| (name.to_owned(), "md5".to_owned()));
         let Some(dir) = dir else {
             return Ok(Keeper { uid: None, data_dir: "/var/lib/stolon/postgres".into(), roles });
@@ -85,7 +85,7 @@ impl Spec {
 
 /// Converts the output of `stolonctl clusterdata read` or `stolonctl spec`. `name` and `address` are this host's, and
 /// apply unless the input has the keeper's own.
-pub fn convert(input: &str, keeper: &Keeper, name: &str, address: &str) -> anyhow::Result<Conversion> {
+pub(super) fn convert(input: &str, keeper: &Keeper, name: &str, address: &str) -> anyhow::Result<Conversion> {
     let input: Value = serde_json::from_str(input.trim_start_matches('\u{feff}'))?;
     let spec = if input.get("formatVersion").is_some() { &input["cluster"]["spec"] } else { &input };
     let mut spec = Spec(spec.as_object().context("there is no cluster specification in it")?.clone());

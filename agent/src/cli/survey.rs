@@ -29,10 +29,10 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a member whose agent did not answer.
-pub const NO_ANSWER: &str = "no answer";
+pub(super) const NO_ANSWER: &str = "no answer";
 
 /// The state of a cluster.
-pub struct Survey {
+pub(super) struct Survey {
     /// Without the store it has only the members, and the leader if that has answered as the primary.
     pub snapshot: Snapshot,
     /// Whether the agents were asked because the store is unreachable.
@@ -47,7 +47,7 @@ struct Cache {
 
 /// Reads the cluster. Without the store, the search for agents starts at `given`, at the member of the configuration and
 /// at the cached endpoints.
-pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Failure> {
+pub(super) async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Failure> {
     let why = match read_cluster(settings).await {
         Ok(mut snapshot) => {
             add_cut_off_leader(settings, &mut snapshot).await;
@@ -99,7 +99,11 @@ pub(super) fn is_leader_cut_off(contents: &Contents) -> bool {
 
 /// Contacts the agent and PostgreSQL of every member that `snapshot` or this host knows, apart from `except`, and prints
 /// what each has answered. Without a store, pass an empty snapshot.
-pub async fn contact_members(settings: &Settings, snapshot: &Snapshot, except: Option<&str>) -> Contacts {
+pub(super) async fn contact_members(
+    settings: &Settings,
+    snapshot: &Snapshot,
+    except: Option<&str>,
+) -> Contacts {
     <dyn Operator>::contact_all(&Terminal, settings, snapshot, except).await
 }
 

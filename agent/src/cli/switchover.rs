@@ -33,7 +33,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// Without `--force`, it also makes two more attempts, and waits 30 s for open transactions.
 const PATIENT_ANSWER_TIMEOUT: Duration = Duration::from_secs(110);
 
-pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let Snapshot { contents, view, .. } = match read_cluster(&settings).await {
         Ok(mut snapshot) => {
@@ -141,7 +141,7 @@ async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidat
 }
 
 /// `primacy flush switchover`.
-pub async fn flush(settings: &Settings) -> Result<(), Failure> {
+pub(super) async fn flush(settings: &Settings) -> Result<(), Failure> {
     let Some(scheduled) = read_cluster(settings).await?.contents.switchover else {
         return print_line("no switchover is scheduled");
     };

@@ -4,7 +4,7 @@
 
 use super::failure::Failure;
 use crate::host::escape::{is_unsafe, printable_lines};
-pub use crate::host::escape::{notify, printable};
+pub(super) use crate::host::escape::{notify, printable};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;
@@ -12,22 +12,22 @@ use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _};
 use std::path::Path;
 
 /// Prints text of any number of lines to stdout. Values in it that may contain a newline must be [`printable`].
-pub fn print(text: &str) -> Result<(), Failure> {
+pub(super) fn print(text: &str) -> Result<(), Failure> {
     check_write(write(text))
 }
 
 /// Prints one line to stdout, whatever the values in it contain.
-pub fn print_line(text: &str) -> Result<(), Failure> {
+pub(super) fn print_line(text: &str) -> Result<(), Failure> {
     print(&printable(text.trim_end()))
 }
 
 /// Like [`print()`], for a command that must end when the pipe is closed.
-pub fn write(text: &str) -> std::io::Result<()> {
+pub(super) fn write(text: &str) -> std::io::Result<()> {
     writeln!(std::io::stdout(), "{}", printable_lines(text))
 }
 
 /// Converts the result of a write to stdout. A closed pipe, as with `| head`, is not a failure.
-pub fn check_write(result: std::io::Result<()>) -> Result<(), Failure> {
+pub(super) fn check_write(result: std::io::Result<()>) -> Result<(), Failure> {
     match result {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::not_done(format!("could not write to stdout: {error}")))
@@ -37,7 +37,7 @@ pub fn check_write(result: std::io::Result<()>) -> Result<(), Failure> {
 }
 
 /// Formats a JSON value as a table cell.
-pub fn cell(value: &Value) -> String {
+pub(super) fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
@@ -46,7 +46,7 @@ pub fn cell(value: &Value) -> String {
 }
 
 /// Builds a table with borders.
-pub fn table<C: AsRef<str>>(columns: &[C], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+pub(super) fn table<C: AsRef<str>>(columns: &[C], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
     let mut table = Table::new();
     table.load_style(presets::ASCII_FULL_CONDENSED).set_header(columns.iter().map(AsRef::as_ref));
     table.add_rows(rows.into_iter().map(escape_cells));
@@ -54,7 +54,7 @@ pub fn table<C: AsRef<str>>(columns: &[C], rows: impl IntoIterator<Item = Vec<St
 }
 
 /// Formats a table as tab-separated values, with a header line.
-pub fn tsv(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub(super) fn tsv(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows = rows.into_iter().map(|cells| format!("\n{}", escape_cells(cells).join("\t")));
     columns.join("\t") + &rows.collect::<String>()
 }
@@ -65,7 +65,7 @@ fn escape_cells(cells: Vec<String>) -> Vec<String> {
 
 /// Formats a value as YAML. If the serializer leaves a character that must be escaped, the result is in the JSON subset of
 /// YAML, where an escape keeps the value.
-pub fn yaml(value: &impl Serialize) -> Result<String, Failure> {
+pub(super) fn yaml(value: &impl Serialize) -> Result<String, Failure> {
     let text = serde_saphyr::to_string(value).map_err(Failure::not_done)?;
     if !text.contains(|c| is_unsafe(c) && c != '\n' && c != '\t') {
         return Ok(text);
@@ -74,13 +74,13 @@ pub fn yaml(value: &impl Serialize) -> Result<String, Failure> {
 }
 
 /// Asks a yes/no question. The answer is no if stdin is not a terminal.
-pub fn confirmed(question: &str) -> bool {
+pub(super) fn confirmed(question: &str) -> bool {
     prompt(&format!("{question} [y/N]")).is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"))
 }
 
 /// Requires consent to the data loss that `warning` describes: `--accept-loss`, or a yes to `question`. The warning
 /// is printed in both cases.
-pub fn confirm_loss(accept_loss: bool, warning: &str, question: &str) -> Result<(), Failure> {
+pub(super) fn confirm_loss(accept_loss: bool, warning: &str, question: &str) -> Result<(), Failure> {
     if accept_loss {
         notify(&format!("{warning}."));
     }
@@ -91,7 +91,7 @@ pub fn confirm_loss(accept_loss: bool, warning: &str, question: &str) -> Result<
 }
 
 /// Asks a question and reads one line. Returns `None` if stdin is not a terminal.
-pub fn prompt(question: &str) -> Option<String> {
+pub(super) fn prompt(question: &str) -> Option<String> {
     if !std::io::stdin().is_terminal() {
         return None;
     }
@@ -103,7 +103,7 @@ pub fn prompt(question: &str) -> Option<String> {
 }
 
 /// Reads a file that the command line names; `-` is the standard input.
-pub fn read_input(path: &Path) -> Result<String, Failure> {
+pub(super) fn read_input(path: &Path) -> Result<String, Failure> {
     let is_stdin = path == Path::new("-");
     let text =
         if is_stdin { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(path) };
@@ -111,7 +111,7 @@ pub fn read_input(path: &Path) -> Result<String, Failure> {
 }
 
 /// Asks `question`, unless `--force` has answered it.
-pub fn confirm(force: bool, question: &str) -> Result<(), Failure> {
+pub(super) fn confirm(force: bool, question: &str) -> Result<(), Failure> {
     if force || confirmed(question) {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use crate::store::hosts;
 use jiff::Timestamp;
 use serde_json::json;
 
-pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &TokenArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let pki = settings.pki.as_ref().ok_or_else(|| {
         Failure::not_done(

@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const WORK_TIMEOUT: Duration = Duration::from_secs(240);
 const REPORT_BYTES_MAX: u64 = 1 << 20;
 
-pub async fn run(args: &UpgradeArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &UpgradeArgs) -> Result<(), Failure> {
     if args.preflight {
         return match Cli::try_parse_from(super::arguments::arguments(args.agent.clone()))
             .map(|cli| cli.command)

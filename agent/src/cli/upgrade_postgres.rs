@@ -25,7 +25,7 @@ const CONSEQUENCES: [&str; 2] = [
      commits.",
 ];
 
-pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let Some(to) = &args.to else { return delete_old(&settings, args).await };
     let to = Version::parse(to).map_err(|error| Failure::not_done(format!("--to: {error}")))?;

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Runs the checks of a starting agent. Root runs them as the agent's user. With `strict`, every unknown key or parameter
 /// is an error, and not only a likely misspelling.
-pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Result<(), Failure> {
+pub(super) async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Result<(), Failure> {
     if let Some(result) = super::proxy::validate(path, ignore_ports, strict).await {
         return result;
     }

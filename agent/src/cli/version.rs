@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::terminal::print_line;
 use crate::http;
 
-pub async fn run(args: &Members) -> Result<(), Failure> {
+pub(super) async fn run(args: &Members) -> Result<(), Failure> {
     print_line(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;
     if args.cluster.scope.is_none() {
         return Ok(());

@@ -47,7 +47,7 @@ impl From<ServiceRole> for State {
 }
 
 /// A handle to the task that runs the callbacks.
-pub struct Callbacks {
+pub(super) struct Callbacks {
     states: watch::Sender<State>,
     restarts: watch::Sender<u64>,
     task: JoinHandle<()>,
@@ -57,7 +57,7 @@ impl Callbacks {
     /// Starts the task. `command_for` is called for each event, so that reloads take effect. `reloads` counts
     /// the successful reloads. `reported` is the role for which an earlier program has already run the
     /// callbacks.
-    pub fn start(
+    pub(super) fn start(
         command_for: impl Fn(&str) -> Option<Vec<String>> + Send + Sync + 'static,
         scope: &str,
         reloads: watch::Receiver<u64>,
@@ -71,7 +71,7 @@ impl Callbacks {
     }
 
     /// Records the node's current service role, if it reports one.
-    pub fn update(&self, status: &Status) {
+    pub(super) fn update(&self, status: &Status) {
         // A standby leader that promotes its cluster claims a new lease, and is no replica in between.
         let is_promoting =
             *self.states.borrow() == State::StandbyLeader && ["claiming", "promoting"].contains(&status.role);
@@ -83,7 +83,7 @@ impl Callbacks {
     }
 
     /// Triggers `on_restart` after a restart that an operator requested.
-    pub fn restarted(&self) {
+    pub(super) fn restarted(&self) {
         self.restarts.send_modify(|restarts| *restarts += 1);
     }
 
@@ -92,7 +92,7 @@ impl Callbacks {
     }
 
     /// Ends the task. If `postgres_stopped` is set, it first runs `on_stop` and waits for it.
-    pub async fn finish(self, postgres_stopped: bool) {
+    pub(super) async fn finish(self, postgres_stopped: bool) {
         if postgres_stopped {
             self.enter(State::Exiting);
             let _ = self.task.await;

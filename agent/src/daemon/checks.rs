@@ -28,7 +28,7 @@ enum AtStart {
 
 /// A check that has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// The name of the check.
     pub name: &'static str,
     /// A starting agent exits because of it.
@@ -38,12 +38,12 @@ pub struct Finding {
 }
 
 /// Runs all checks with the permissions of this process.
-pub async fn findings(settings: &Settings, ignore_ports: bool) -> Vec<Finding> {
+pub(crate) async fn findings(settings: &Settings, ignore_ports: bool) -> Vec<Finding> {
     run(settings, ignore_ports, |_| true).await
 }
 
 /// The unknown keys and parameters, which the agent ignores.
-pub async fn ignored(settings: &Settings) -> Vec<KeyWarning> {
+pub(crate) async fn ignored(settings: &Settings) -> Vec<KeyWarning> {
     let parameters = if settings.witness { Vec::new() } else { skipped_parameters(settings).await };
     [settings.unknown.clone(), parameters].concat()
 }

@@ -16,7 +16,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// Names the first file with a newer format version.
-pub fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let paths = [
         data_dir.join(state_file::FILE_NAME),
         state_file::rewind_marker(data_dir),

@@ -1,11 +1,11 @@
 //! The `primacy agent` command: builds the agent's components, connects them and runs the event loop.
 
 mod callbacks;
-pub mod checks;
+pub(crate) mod checks;
 mod cluster_mode;
-pub mod formats;
+pub(crate) mod formats;
 mod io;
-pub mod live_upgrade;
+pub(crate) mod live_upgrade;
 mod node_site;
 mod reload;
 mod rename;
@@ -15,7 +15,7 @@ mod startup;
 mod unique_name;
 mod witness;
 
-pub use run::main;
+pub(crate) use run::main;
 
 use crate::config::Settings;
 use crate::status::Overview;

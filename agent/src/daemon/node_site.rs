@@ -23,14 +23,14 @@ pub(super) struct NodeSite {
 
 impl NodeSite {
     /// Returns `None` unless `file` asks for the node's site, and has none of its own.
-    pub fn wanted_by(file: &Loaded, source: &Source) -> Option<NodeSite> {
+    pub(super) fn wanted_by(file: &Loaded, source: &Source) -> Option<NodeSite> {
         let label =
             file.document["kubernetes"]["site_label"].as_str().filter(|_| file.settings.site().is_none())?;
         Some(NodeSite { settings: file.settings.clone(), label: label.to_owned(), source: source.clone() })
     }
 
     /// Makes one attempt, and returns whether the source has the site now.
-    pub async fn read(&self) -> bool {
+    pub(super) async fn read(&self) -> bool {
         let error = match timeout(REQUEST_TIMEOUT, node::label(&self.settings, &self.label)).await {
             Ok(Ok(site)) => {
                 tracing::info!(site, "took the site from the node's label {}", self.label);
@@ -49,7 +49,7 @@ impl NodeSite {
     }
 
     /// Repeats the attempt until it succeeds, and then reloads the configuration.
-    pub fn keep_trying(self, status: &StatusHandle) {
+    pub(super) fn keep_trying(self, status: &StatusHandle) {
         let status = status.clone();
         spawn_permanent(async move {
             while !self.read().await {

@@ -46,7 +46,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUTING_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs one member's agent until it has shut down.
-pub async fn main(config: Option<&Path>) -> ExitCode {
+pub(crate) async fn main(config: Option<&Path>) -> ExitCode {
     // Lets `pgrep primacy` find the agent even if it was started through a link with another name.
     let _ = std::fs::write("/proc/self/comm", "primacy");
     priority::leave_shared_autogroup();

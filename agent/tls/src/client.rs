@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::client::WebPkiServerVerifier;
-use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::files::{Certificates, Error, Files, Secret};
+use crate::files::{Error, Files};
 use crate::files::{roots, trust_error};
 use crate::reloading::Reloading;
 use crate::verify::{ServerVerification, ServerVerifier};
@@ -41,31 +41,6 @@ impl Client {
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         TlsConnector::from(self.0.current()).connect(name, stream).await
-    }
-}
-
-impl Files {
-    /// Loads the files for a library that has its own TLS client. Returns, as unencrypted PEM, the certificates to trust, and this
-    /// endpoint's chain with its key. It also gives such a library the cryptography of this crate.
-    ///
-    /// # Errors
-    /// If a file is unreadable or invalid.
-    pub fn to_pem(&self) -> Result<(String, Option<Secret>), Error> {
-        // This fails only if it has been done before.
-        let _ = (*crate::verify::crypto_provider()).clone().install_default();
-        let pem = |label, der: &[u8]| {
-            pkcs8::der::pem::encode_string(label, pkcs8::LineEnding::LF, der).expect("the label is valid")
-        };
-        let all = |chain: Certificates| chain.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
-        let identity = self.identity()?.map(|(chain, key)| {
-            let label = match key {
-                PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
-                PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
-                _ => "PRIVATE KEY",
-            };
-            Secret(all(chain) + &pem(label, key.secret_der()))
-        });
-        Ok((all(self.trusted()?), identity))
     }
 }
 

@@ -12,23 +12,23 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
-    pub fn new(now: Time) -> Outputs {
+    pub(crate) fn new(now: Time) -> Outputs {
         Outputs { now, outputs: Vec::new() }
     }
 
-    pub fn push(&mut self, output: Output) {
+    pub(crate) fn push(&mut self, output: Output) {
         self.outputs.push(output);
     }
 
-    pub fn emit(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.push(Output::Event(event));
     }
 
-    pub fn reply(&mut self, request: RequestId, reply: Reply) {
+    pub(crate) fn reply(&mut self, request: RequestId, reply: Reply) {
         self.push(Output::Reply(request, reply));
     }
 
-    pub fn into_vec(self) -> Vec<Output> {
+    pub(crate) fn into_vec(self) -> Vec<Output> {
         self.outputs
     }
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 /// The most WAL, in bytes, that a source may have received but not replayed. A base backup ends at the source's replay
 /// position, and the primary must still have all WAL after it.
-pub const REPLAY_LAG_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const REPLAY_LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// The replication state that a member reports.
 #[derive(Clone, Copy, Debug)]

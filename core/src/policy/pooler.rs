@@ -34,7 +34,7 @@ pub const POLL_INTERVAL: Span = Span::secs(1);
 const DRAIN_POLL_INTERVAL: Span = Span::millis(2);
 
 /// An older observation causes no command. The agent may have been frozen, and an operator may have paused the pooler since.
-pub const OBSERVATION_AGE_MAX: Span = Span::secs(1);
+pub(crate) const OBSERVATION_AGE_MAX: Span = Span::secs(1);
 
 /// After this time without an observation, a marker may belong to a new pause.
 const OBSERVATION_GAP_MAX: Span = Span::secs(5);

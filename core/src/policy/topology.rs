@@ -158,7 +158,7 @@ impl Topology {
     }
 
     /// Whether `name` has the `nostream` tag, or is configured to stream from such a member, directly or not.
-    pub fn depends_on_archive(&self, name: &Name) -> bool {
+    pub(crate) fn depends_on_archive(&self, name: &Name) -> bool {
         let mut chain = core::iter::once(name).chain(self.ancestors(name));
         chain.any(|name| self.members.get(name).is_some_and(|report| report.no_stream))
     }

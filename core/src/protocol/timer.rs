@@ -28,17 +28,17 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub fn after(now: Time) -> Timers {
+    pub(crate) fn after(now: Time) -> Timers {
         Timers { now, next: None }
     }
 
-    pub fn add(&mut self, time: Time, timer: Timer) {
+    pub(crate) fn add(&mut self, time: Time, timer: Timer) {
         if time > self.now && self.next.is_none_or(|next| (time, timer) < next) {
             self.next = Some((time, timer));
         }
     }
 
-    pub fn earliest(self) -> Option<(Time, Timer)> {
+    pub(crate) fn earliest(self) -> Option<(Time, Timer)> {
         self.next
     }
 }

@@ -36,7 +36,7 @@ impl Crash {
     }
 
     /// Whether a failover can be the better choice, so that the standbys are worth asking.
-    pub fn may_fail_over(&self, quorum: &Quorum) -> bool {
+    pub(crate) fn may_fail_over(&self, quorum: &Quorum) -> bool {
         quorum.acks > 0
             && quorum.members.len() > quorum.acks
             && !self.has_asynchronous_sessions

@@ -105,7 +105,12 @@ pub fn divergence_point(view: &View, epoch: Epoch, saved: &PersistentState, data
 
 /// Whether `pg_rewind` would find the true divergence point. It only considers the first switch point after
 /// the common timelines, but a later leader may have switched at an earlier LSN.
-pub fn rewind_finds_divergence(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> bool {
+pub(crate) fn rewind_finds_divergence(
+    view: &View,
+    epoch: Epoch,
+    saved: &PersistentState,
+    data: &Data,
+) -> bool {
     let path = path(view, epoch).unwrap_or_default();
     let common = common(&path, saved, data);
     let ours = data.forks.values().nth(common).map(|fork| fork.lsn);
@@ -128,7 +133,7 @@ fn forks<'a>(view: &'a View, path: &'a [(Epoch, Nonce)]) -> impl Iterator<Item =
 
 /// Whether `pg_rewind` can tell this data directory's timelines from the elected ones. It compares timeline
 /// numbers only, so every number in the lineage must denote the epoch that was elected under it.
-pub fn rewind_distinguishes(view: &View, saved: &PersistentState) -> bool {
+pub(crate) fn rewind_distinguishes(view: &View, saved: &PersistentState) -> bool {
     saved
         .lineage
         .iter()

@@ -14,10 +14,10 @@ pub const PROBE_INTERVAL: Span = Span::millis(100);
 pub(crate) const SLOW_PROBE_INTERVAL: Span = Span::millis(350);
 
 /// A leader is probed once its heartbeat has been missing for this long, so that ordinary jitter causes no probe.
-pub const PROBE_DELAY: Span = Span::millis(40);
+pub(crate) const PROBE_DELAY: Span = Span::millis(40);
 
 /// The first failsafe request is sent once a heartbeat has been unconfirmed for this long.
-pub const FAILSAFE_DELAY: Span = Span::millis(25);
+pub(crate) const FAILSAFE_DELAY: Span = Span::millis(25);
 
 /// When a probe connects to the leader's REST API, counted from the start of the probe. It makes several attempts because
 /// TCP would retransmit a lost SYN only after [`PROBE_TIMEOUT`].

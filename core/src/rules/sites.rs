@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 
 /// How many bytes of WAL a standby may be behind the furthest one when it replaces a working synchronous standby. Commits wait
 /// until it has received them.
-pub const READY_LAG_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const READY_LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// How long the host of a standby that is [replaced early](Home::replaces_early) has to answer a connection request.
 pub const UNREACHABLE_AFTER: Span = Span::millis(600);
@@ -79,7 +79,7 @@ impl<'a> Home<'a> {
     }
 
     /// Whether the mode keeps this member in reserve while better standbys stream.
-    pub fn may_leave_out(&self, name: &Name) -> bool {
+    pub(crate) fn may_leave_out(&self, name: &Name) -> bool {
         match self.mode() {
             CrossSite::Any | CrossSite::RemoteOnly | CrossSite::LocalOnly => false,
             CrossSite::PreferRemote => !self.is_remote(name),

@@ -129,7 +129,7 @@ fn last_promotion(view: &View) -> Option<Epoch> {
 
 /// The least number of timelines that the promotion of a standby cluster leaves to the other site. That site may return unaware of
 /// the promotion, [rebuild its store](super::rebuild::MARGIN) and hold elections.
-pub const SKIPPED_MIN: u32 = 128;
+pub(crate) const SKIPPED_MIN: u32 = 128;
 
 /// The number of timelines that `me` skips when it promotes its cluster. It depends on the names, so that two standby clusters of
 /// one upstream rarely choose the same timeline.

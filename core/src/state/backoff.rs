@@ -13,16 +13,16 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// A delay of `first`, or of twice the previous delay, limited to `longest`.
-    pub fn after(previous: Option<Backoff>, first: Span, longest: Span, now: Time) -> Backoff {
+    pub(super) fn after(previous: Option<Backoff>, first: Span, longest: Span, now: Time) -> Backoff {
         let delay = previous.map_or(first, |previous| previous.delay.times(2)).min(longest);
         Backoff { delay, until: now + delay }
     }
 
-    pub fn until(&self) -> Time {
+    pub(super) fn until(&self) -> Time {
         self.until
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn crate::protocol::visitor::StateVisitor) {
+    pub(super) fn visit(&mut self, visitor: &mut dyn crate::protocol::visitor::StateVisitor) {
         visitor.due(&mut self.until);
     }
 }

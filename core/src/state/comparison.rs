@@ -28,50 +28,50 @@ pub(crate) struct Query {
 }
 
 impl Comparison {
-    pub fn is_required(&self) -> bool {
+    pub(crate) fn is_required(&self) -> bool {
         self.is_required
     }
 
-    pub fn furthest(&self) -> Position {
+    pub(crate) fn furthest(&self) -> Position {
         self.furthest
     }
 
-    pub fn query(&self) -> Option<Query> {
+    pub(crate) fn query(&self) -> Option<Query> {
         self.query
     }
 
-    pub fn require(&mut self) {
+    pub(crate) fn require(&mut self) {
         self.is_required = true;
         self.has_seen_leader = false;
     }
 
-    pub fn has_seen_leader(&self) -> bool {
+    pub(crate) fn has_seen_leader(&self) -> bool {
         self.has_seen_leader
     }
 
-    pub fn note_leader(&mut self) {
+    pub(crate) fn note_leader(&mut self) {
         self.has_seen_leader = true;
     }
 
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         *self = Comparison::default();
     }
 
-    pub fn begin_query(&mut self, began: Time, asked: Time) {
+    pub(crate) fn begin_query(&mut self, began: Time, asked: Time) {
         self.query = Some(Query { began, asked, wait: Span::ZERO });
     }
 
-    pub fn note_position(&mut self, position: Position) {
+    pub(crate) fn note_position(&mut self, position: Position) {
         self.furthest = self.furthest.max(position);
     }
 
-    pub fn wait_for(&mut self, wait: Span) {
+    pub(crate) fn wait_for(&mut self, wait: Span) {
         if let Some(query) = &mut self.query {
             query.wait = query.wait.max(wait);
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
         if let Some(query) = &mut self.query {
             visitor.past(&mut query.began, ttl.times(2));
             visitor.past(&mut query.asked, ttl);

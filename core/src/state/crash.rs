@@ -20,26 +20,26 @@ pub(crate) struct Examination {
 
 impl Examination {
     /// The end of the crashed server's WAL.
-    pub fn end(&self) -> Position {
+    pub(crate) fn end(&self) -> Position {
         self.end
     }
 
-    pub fn replay_bytes(&self) -> Option<u64> {
+    pub(crate) fn replay_bytes(&self) -> Option<u64> {
         self.replay_bytes
     }
 
-    pub fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
+    pub(crate) fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
         &self.candidacies
     }
 
     /// The inventory without the positions of members that cannot take part in an election. Their WAL may be of another history.
-    pub fn inventory(&self) -> Inventory {
+    pub(crate) fn inventory(&self) -> Inventory {
         let mut inventory = self.inventory.clone();
         inventory.flushed.retain(|name, _| self.candidacies.contains_key(name));
         inventory
     }
 
-    pub fn recovers(&self) -> bool {
+    pub(crate) fn recovers(&self) -> bool {
         self.recovers
     }
 }
@@ -50,31 +50,31 @@ impl Examination {
 pub(crate) struct CrashState(Option<Box<Examination>>);
 
 impl CrashState {
-    pub fn get(&self) -> Option<&Examination> {
+    pub(crate) fn get(&self) -> Option<&Examination> {
         self.0.as_deref()
     }
 
-    pub fn begin(&mut self, end: Position) {
+    pub(crate) fn begin(&mut self, end: Position) {
         self.0 = Some(Box::new(Examination { end, ..Examination::default() }));
     }
 
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.0 = None;
     }
 
-    pub fn note_replay_bytes(&mut self, bytes: u64) {
+    pub(crate) fn note_replay_bytes(&mut self, bytes: u64) {
         self.update(|found| found.replay_bytes = Some(bytes));
     }
 
-    pub fn note_candidacy(&mut self, member: Name, candidacy: Candidacy) {
+    pub(crate) fn note_candidacy(&mut self, member: Name, candidacy: Candidacy) {
         self.update(|found| found.candidacies.extend([(member, candidacy)]));
     }
 
-    pub fn note_inventory(&mut self, inventory: Inventory) {
+    pub(crate) fn note_inventory(&mut self, inventory: Inventory) {
         self.update(|found| found.inventory = inventory);
     }
 
-    pub fn choose_recovery(&mut self) {
+    pub(crate) fn choose_recovery(&mut self) {
         self.update(|found| found.recovers = true);
     }
 

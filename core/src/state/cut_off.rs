@@ -34,75 +34,75 @@ pub(crate) enum Stage {
 }
 
 impl CutOff {
-    pub fn next_round(&self) -> Time {
+    pub(crate) fn next_round(&self) -> Time {
         self.next_round
     }
 
-    pub fn schedule(&mut self, time: Time) {
+    pub(crate) fn schedule(&mut self, time: Time) {
         self.next_round = time;
     }
 
     /// The start of the successful writes that have continued until `now` without a pause longer than `gap`.
-    pub fn writes_since(&self, now: Time, gap: Span) -> Option<Time> {
+    pub(crate) fn writes_since(&self, now: Time, gap: Span) -> Option<Time> {
         self.writes.filter(|(_, last)| now <= *last + gap).map(|(first, _)| first)
     }
 
-    pub fn note_write(&mut self, now: Time, gap: Span) {
+    pub(crate) fn note_write(&mut self, now: Time, gap: Span) {
         self.writes = Some((self.writes_since(now, gap).unwrap_or(now), now));
     }
 
-    pub fn release(&self) -> Option<&Release> {
+    pub(crate) fn release(&self) -> Option<&Release> {
         self.release.as_ref()
     }
 
-    pub fn set_release(&mut self, release: Option<Release>) {
+    pub(crate) fn set_release(&mut self, release: Option<Release>) {
         self.release = release;
     }
 
     /// The answers to the queries that were sent at `since` or later.
-    pub fn answers(&self, since: Time) -> impl Iterator<Item = (&Name, &StoreAccess)> {
+    pub(crate) fn answers(&self, since: Time) -> impl Iterator<Item = (&Name, &StoreAccess)> {
         self.answers.iter().filter(move |(_, (asked, _))| *asked >= since).map(|(name, (_, it))| (name, it))
     }
 
-    pub fn note_answer(&mut self, member: Name, asked: Time, access: Option<StoreAccess>) {
+    pub(crate) fn note_answer(&mut self, member: Name, asked: Time, access: Option<StoreAccess>) {
         self.answers.remove(&member);
         self.answers.extend(access.map(|access| (member, (asked, access))));
     }
 
-    pub fn previous_end(&self) -> Option<Lsn> {
+    pub(crate) fn previous_end(&self) -> Option<Lsn> {
         self.ends[0]
     }
 
-    pub fn note_end(&mut self, end: Option<Lsn>) {
+    pub(crate) fn note_end(&mut self, end: Option<Lsn>) {
         self.ends = [self.ends[1], end];
     }
 
-    pub fn stage(&self) -> Stage {
+    pub(crate) fn stage(&self) -> Stage {
         self.stage
     }
 
-    pub fn set_stage(&mut self, stage: Stage) {
+    pub(crate) fn set_stage(&mut self, stage: Stage) {
         self.stage = stage;
     }
 
-    pub fn handed_over(&self) -> Option<Revision> {
+    pub(crate) fn handed_over(&self) -> Option<Revision> {
         self.handed_over
     }
 
-    pub fn note_handed_over(&mut self, lease: Revision) {
+    pub(crate) fn note_handed_over(&mut self, lease: Revision) {
         self.handed_over = Some(lease);
     }
 
-    pub fn abandoned(&self) -> Option<Revision> {
+    pub(crate) fn abandoned(&self) -> Option<Revision> {
         self.abandoned
     }
 
-    pub fn abandon(&mut self, request: Revision) {
+    pub(crate) fn abandon(&mut self, request: Revision) {
         self.abandoned = Some(request);
     }
 
     /// Forgets the leader's progress.
-    pub fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.answers.clear();
         self.ends = [None; 2];
         self.stage = Stage::default();

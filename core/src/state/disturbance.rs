@@ -15,7 +15,7 @@ pub(crate) enum Disturbance {
 }
 
 impl Disturbance {
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         match self {
             Disturbance::LeaseEnds => {}
             Disturbance::Suspended { until } => visitor.due(until),

@@ -48,62 +48,62 @@ pub(crate) struct GivenGrant {
 }
 
 impl ElectionState {
-    pub fn is_leader_unresponsive(&self) -> bool {
+    pub(crate) fn is_leader_unresponsive(&self) -> bool {
         self.leader_unresponsive
     }
 
-    pub fn leader_reached(&self) -> Time {
+    pub(crate) fn leader_reached(&self) -> Time {
         self.leader_reached
     }
 
-    pub fn grant(&self) -> Option<GivenGrant> {
+    pub(crate) fn grant(&self) -> Option<GivenGrant> {
         self.grant
     }
 
-    pub fn backoff_until(&self) -> Option<Time> {
+    pub(crate) fn backoff_until(&self) -> Option<Time> {
         self.promotion_backoff.as_ref().map(Backoff::until)
     }
 
-    pub fn successor_seen(&self) -> Option<Time> {
+    pub(crate) fn successor_seen(&self) -> Option<Time> {
         self.successor_seen
     }
 
-    pub fn set_leader_unresponsive(&mut self, unresponsive: bool) {
+    pub(crate) fn set_leader_unresponsive(&mut self, unresponsive: bool) {
         self.leader_unresponsive = unresponsive;
     }
 
-    pub fn wait_for_leader(&self) -> Option<WaitForLeader> {
+    pub(crate) fn wait_for_leader(&self) -> Option<WaitForLeader> {
         self.wait_for_leader
     }
 
-    pub fn set_wait_for_leader(&mut self, wait: Option<WaitForLeader>) {
+    pub(crate) fn set_wait_for_leader(&mut self, wait: Option<WaitForLeader>) {
         self.wait_for_leader = wait;
     }
 
     /// Ends the wait if the leader has failed a probe that was sent during it.
-    pub fn end_wait_for_leader(&mut self, asked: Time) {
+    pub(crate) fn end_wait_for_leader(&mut self, asked: Time) {
         if let Some(wait) = self.wait_for_leader.as_mut().filter(|wait| asked >= wait.since) {
             wait.until = wait.since;
         }
     }
 
-    pub fn note_leader_reached(&mut self, asked: Time) {
+    pub(crate) fn note_leader_reached(&mut self, asked: Time) {
         self.leader_reached = self.leader_reached.max(asked);
     }
 
-    pub fn note_successor(&mut self, asked: Option<Time>) {
+    pub(crate) fn note_successor(&mut self, asked: Option<Time>) {
         self.successor_seen = asked;
     }
 
     /// Records a grant without shortening an earlier one.
-    pub fn add_grant(&mut self, grant: GivenGrant) {
+    pub(crate) fn add_grant(&mut self, grant: GivenGrant) {
         let previous = self.grant.unwrap_or(grant);
         let end = if previous.epoch == grant.epoch { grant.end.max(previous.end) } else { grant.end };
         self.grant = Some(GivenGrant { epoch: grant.epoch, until: grant.until.max(previous.until), end });
     }
 
     /// Doubles the delay before the next candidacy, up to 20 times `retry_longest`.
-    pub fn note_promotion_failed(&mut self, now: Time, config: &Config) {
+    pub(crate) fn note_promotion_failed(&mut self, now: Time, config: &Config) {
         let first = config.retry_longest;
         if first > config.retry_after {
             self.promotion_backoff =
@@ -111,11 +111,11 @@ impl ElectionState {
         }
     }
 
-    pub fn note_promotion_succeeded(&mut self) {
+    pub(crate) fn note_promotion_succeeded(&mut self) {
         self.promotion_backoff = None;
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
         if let Some(backoff) = &mut self.promotion_backoff {
             backoff.visit(visitor);
         }

@@ -18,56 +18,56 @@ pub(crate) struct Fencing {
 
 impl Fencing {
     /// The kill deadline that the guard has acknowledged for this epoch.
-    pub fn deadline_for(&self, epoch: Epoch) -> Option<Time> {
+    pub(crate) fn deadline_for(&self, epoch: Epoch) -> Option<Time> {
         self.armed.filter(|(armed, _)| *armed == epoch).map(|(_, until)| until)
     }
 
     /// Whether the guard has acknowledged the unlimited deadline of maintenance mode.
-    pub fn has_no_deadline(&self) -> bool {
+    pub(crate) fn has_no_deadline(&self) -> bool {
         self.armed.is_some_and(|(_, until)| until == NEVER)
     }
 
-    pub fn is_guard_lost(&self) -> bool {
+    pub(crate) fn is_guard_lost(&self) -> bool {
         self.guard_lost
     }
 
-    pub fn should_retry(&self, now: Time) -> bool {
+    pub(crate) fn should_retry(&self, now: Time) -> bool {
         self.armed.is_none() && !self.guard_lost && now >= self.retry_at
     }
 
-    pub fn note_request(&mut self, retry_at: Time) {
+    pub(crate) fn note_request(&mut self, retry_at: Time) {
         if self.armed.is_none() {
             self.retry_at = retry_at;
         }
     }
 
-    pub fn note_idle(&mut self) {
+    pub(crate) fn note_idle(&mut self) {
         self.armed = None;
     }
 
     /// Acknowledgements can arrive out of order, so a finite deadline never moves back within an epoch.
-    pub fn note_armed(&mut self, epoch: Epoch, until: Time) {
+    pub(crate) fn note_armed(&mut self, epoch: Epoch, until: Time) {
         let known = self.deadline_for(epoch).filter(|known| *known < NEVER);
         self.armed = Some((epoch, known.map_or(until, |known| known.max(until))));
         self.retry_at = Time(0);
     }
 
     /// Records that the guard process is gone. Returns false if that was already known.
-    pub fn note_lost(&mut self) -> bool {
+    pub(crate) fn note_lost(&mut self) -> bool {
         self.armed = None;
         !core::mem::replace(&mut self.guard_lost, true)
     }
 
-    pub fn note_postgres_killed(&mut self) {
+    pub(crate) fn note_postgres_killed(&mut self) {
         self.guard_lost = false;
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         timers.add(self.retry_at, Timer::Retry);
     }
 
     /// If the guard `suspends` PostgreSQL, its epoch still matters after the deadline.
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, suspends: bool) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, suspends: bool) {
         visitor.due(&mut self.retry_at);
         if let Some((epoch, until)) = &mut self.armed {
             let armed = *epoch;

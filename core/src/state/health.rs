@@ -32,16 +32,16 @@ struct Liveness {
 }
 
 impl PrimaryHealth {
-    pub fn last_healthy(&self) -> Time {
+    pub(crate) fn last_healthy(&self) -> Time {
         self.liveness.last_healthy
     }
 
-    pub fn next_disk_full_switchover(&self) -> Option<Time> {
+    pub(crate) fn next_disk_full_switchover(&self) -> Option<Time> {
         self.disk_full_backoff.as_ref().map(Backoff::until)
     }
 
     /// Restarts the health timeout.
-    pub fn note_healthy(&mut self, now: Time, config: &Config) {
+    pub(crate) fn note_healthy(&mut self, now: Time, config: &Config) {
         if config.health_age > Span::ZERO {
             self.liveness.last_healthy = now;
             self.liveness.extended = false;
@@ -50,7 +50,7 @@ impl PrimaryHealth {
 
     /// Leaves out a suspension that has lasted from `since` until `now`. Restarting the timeout instead would let repeated suspensions
     /// hide a hung server.
-    pub fn skip_suspension(&mut self, since: Time, now: Time, config: &Config) {
+    pub(crate) fn skip_suspension(&mut self, since: Time, now: Time, config: &Config) {
         if config.health_age == Span::ZERO {
             return;
         }
@@ -61,30 +61,30 @@ impl PrimaryHealth {
     }
 
     /// Records the time of an input and returns that of the previous one.
-    pub fn note_input(&mut self, now: Time) -> Time {
+    pub(crate) fn note_input(&mut self, now: Time) -> Time {
         core::mem::replace(&mut self.liveness.last_input, now)
     }
 
-    pub fn can_extend(&self) -> bool {
+    pub(crate) fn can_extend(&self) -> bool {
         !self.liveness.extended
     }
 
     /// Leaves time for one more probe before the health timeout expires.
-    pub fn extend(&mut self, now: Time, config: &Config) {
+    pub(crate) fn extend(&mut self, now: Time, config: &Config) {
         self.liveness.last_healthy = self.liveness.last_healthy.max(now - (config.health_age - PROBE_GRACE));
         self.liveness.extended = true;
     }
 
-    pub fn note_disk_full_switchover(&mut self, now: Time, config: &Config) {
+    pub(crate) fn note_disk_full_switchover(&mut self, now: Time, config: &Config) {
         let previous = self.disk_full_backoff.take();
         self.disk_full_backoff = Some(Backoff::after(previous, config.ttl.times(6), Span::MAX, now));
     }
 
-    pub fn reset_disk_full_backoff(&mut self) {
+    pub(crate) fn reset_disk_full_backoff(&mut self) {
         self.disk_full_backoff = None;
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
         if let Some(backoff) = &mut self.disk_full_backoff {
             backoff.visit(visitor);
         }

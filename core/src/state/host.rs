@@ -39,11 +39,11 @@ struct MissingAddress {
 }
 
 impl Host {
-    pub fn findings(&self) -> Findings {
+    pub(crate) fn findings(&self) -> Findings {
         self.findings.as_deref().copied().unwrap_or_default()
     }
 
-    pub fn note_finding(&mut self, finding: Finding) {
+    pub(crate) fn note_finding(&mut self, finding: Finding) {
         let findings = self.findings.get_or_insert_default();
         match finding {
             Finding::CommitFreeWal(from, end) => findings.commit_free_wal = Some((from, end)),
@@ -53,23 +53,23 @@ impl Host {
         }
     }
 
-    pub fn conditions(&self) -> &Conditions {
+    pub(crate) fn conditions(&self) -> &Conditions {
         &self.conditions
     }
 
-    pub fn set_conditions(&mut self, conditions: Conditions) {
+    pub(crate) fn set_conditions(&mut self, conditions: Conditions) {
         self.conditions = conditions;
     }
 
-    pub fn storage_fails(&self) -> bool {
+    pub(crate) fn storage_fails(&self) -> bool {
         self.storage_fails
     }
 
-    pub fn set_storage_fails(&mut self, fails: bool) {
+    pub(crate) fn set_storage_fails(&mut self, fails: bool) {
         self.storage_fails = fails;
     }
 
-    pub fn observe_address(&mut self, now: Time, address: LocalAddress, standbys: Standbys) {
+    pub(crate) fn observe_address(&mut self, now: Time, address: LocalAddress, standbys: Standbys) {
         let mut reachability = self.missing_address.take().map(|it| it.reachability).unwrap_or_default();
         if address != LocalAddress::Present {
             let verdict = reachability.observe(now, address, standbys);
@@ -78,17 +78,17 @@ impl Host {
         }
     }
 
-    pub fn address_verdict(&self) -> Verdict {
+    pub(crate) fn address_verdict(&self) -> Verdict {
         self.missing_address.as_ref().map_or(Verdict::Continue, |it| it.verdict)
     }
 
     /// Whether the address is missing, and a standby could take over.
-    pub fn may_hand_over(&self) -> bool {
+    pub(crate) fn may_hand_over(&self) -> bool {
         self.missing_address.as_ref().is_some_and(|it| it.has_successor)
     }
 
     /// See [`FullDisk::observe`].
-    pub fn is_full(
+    pub(crate) fn is_full(
         &mut self,
         now: Time,
         leads: bool,

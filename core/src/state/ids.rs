@@ -16,21 +16,21 @@ pub(crate) struct IdGenerator {
 }
 
 impl IdGenerator {
-    pub fn new(incarnation: Incarnation) -> IdGenerator {
+    pub(crate) fn new(incarnation: Incarnation) -> IdGenerator {
         IdGenerator { incarnation, draws: 0, last_op: 0 }
     }
 
-    pub fn incarnation(&self) -> Incarnation {
+    pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    pub fn next_op(&mut self) -> OpId {
+    pub(crate) fn next_op(&mut self) -> OpId {
         self.last_op += 1;
         OpId(self.last_op)
     }
 
     /// A nonzero SplitMix64 value. It is unique across agents as far as their incarnations are random.
-    pub fn random(&mut self) -> u64 {
+    pub(crate) fn random(&mut self) -> u64 {
         self.draws += 1;
         let mut z = self.incarnation.0.wrapping_add(self.draws.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -38,13 +38,13 @@ impl IdGenerator {
         (z ^ (z >> 31)).max(1)
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visitor.boot(&mut self.incarnation);
         self.draws = 0;
     }
 
     /// Continues numbering after the highest identifier in use. Call this after visiting all other components.
-    pub fn finish_visit(&mut self, visitor: &dyn StateVisitor) {
+    pub(crate) fn finish_visit(&mut self, visitor: &dyn StateVisitor) {
         self.last_op = visitor.last_op();
     }
 }

@@ -29,37 +29,37 @@ fn expiry(inquiry: &Inquiry) -> Time {
 }
 
 impl Inquiries {
-    pub fn iter(&self) -> impl Iterator<Item = &Inquiry> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Inquiry> {
         self.0.iter().map(|(_, inquiry)| inquiry)
     }
 
-    pub fn awaits(&self, wanted: Purpose) -> bool {
+    pub(crate) fn awaits(&self, wanted: Purpose) -> bool {
         self.0.iter().any(|(purpose, _)| *purpose == wanted)
     }
 
-    pub fn open(&mut self, purpose: Purpose, inquiry: Inquiry) {
+    pub(crate) fn open(&mut self, purpose: Purpose, inquiry: Inquiry) {
         self.0.push((purpose, inquiry));
     }
 
-    pub fn close(&mut self, id: OpId) -> Option<(Purpose, Inquiry)> {
+    pub(crate) fn close(&mut self, id: OpId) -> Option<(Purpose, Inquiry)> {
         Some(self.0.remove(self.0.iter().position(|(_, inquiry)| inquiry.id == id)?))
     }
 
-    pub fn cancel(&mut self, unwanted: Purpose) {
+    pub(crate) fn cancel(&mut self, unwanted: Purpose) {
         self.0.retain(|(purpose, _)| *purpose != unwanted);
     }
 
-    pub fn first_expired(&self, now: Time) -> Option<OpId> {
+    pub(crate) fn first_expired(&self, now: Time) -> Option<OpId> {
         self.iter().find(|inquiry| now >= expiry(inquiry)).map(|inquiry| inquiry.id)
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         for inquiry in self.iter() {
             timers.add(expiry(inquiry), Timer::Retry);
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         for (_, inquiry) in &mut self.0 {
             visitor.op(&mut inquiry.id);
             visitor.past(&mut inquiry.asked, inquiry.timeout.times(3));

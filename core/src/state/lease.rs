@@ -204,54 +204,54 @@ impl Lease {
 }
 
 impl LeaderLease {
-    pub fn get(&self) -> Option<&Lease> {
+    pub(crate) fn get(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.lease.is_some()
     }
 
     /// Whether this node is the leader of a standby cluster.
-    pub fn is_standby(&self) -> bool {
+    pub(crate) fn is_standby(&self) -> bool {
         self.get().is_some_and(|lease| lease.standby)
     }
 
-    pub fn epoch(&self) -> Option<Epoch> {
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.get().map(|lease| lease.epoch)
     }
 
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.get().map(|lease| lease.authority)
     }
 
     /// The time at which the guard must start killing PostgreSQL so that it is gone by the lease deadline.
-    pub fn kill_deadline(&self, config: &Config) -> Option<Time> {
+    pub(crate) fn kill_deadline(&self, config: &Config) -> Option<Time> {
         self.deadline().map(|deadline| if deadline == NEVER { NEVER } else { deadline - config.stop_budget })
     }
 
-    pub fn mode(&self) -> Option<FencingMode> {
+    pub(crate) fn mode(&self) -> Option<FencingMode> {
         self.get().map(|lease| lease.mode)
     }
 
-    pub fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.mode() == Some(FencingMode::Enabled)
     }
 
-    pub fn is_unfenced(&self) -> bool {
+    pub(crate) fn is_unfenced(&self) -> bool {
         self.mode() == Some(FencingMode::Disabled)
     }
 
-    pub fn disturbance(&self) -> Option<Disturbance> {
+    pub(crate) fn disturbance(&self) -> Option<Disturbance> {
         self.get()?.disturbance
     }
 
-    pub fn set_disturbance(&mut self, disturbance: Option<Disturbance>) {
+    pub(crate) fn set_disturbance(&mut self, disturbance: Option<Disturbance>) {
         let Some(lease) = &mut self.lease else { return };
         lease.disturbance = disturbance;
     }
 
-    pub fn suspended_until(&self) -> Option<Time> {
+    pub(crate) fn suspended_until(&self) -> Option<Time> {
         match self.disturbance()? {
             Disturbance::Suspended { until } => Some(until),
             Disturbance::LeaseEnds | Disturbance::Over { .. } => None,
@@ -259,20 +259,20 @@ impl LeaderLease {
     }
 
     /// Whether PostgreSQL is suspended, or is about to be.
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         matches!(self.disturbance(), Some(Disturbance::LeaseEnds | Disturbance::Suspended { .. }))
     }
 
-    pub fn is_suspended(&self) -> bool {
+    pub(crate) fn is_suspended(&self) -> bool {
         self.suspended_until().is_some()
     }
 
-    pub fn in_flight(&self) -> Option<&SentHeartbeat> {
+    pub(crate) fn in_flight(&self) -> Option<&SentHeartbeat> {
         self.get()?.in_flight.as_ref()
     }
 
     /// When the oldest heartbeat was sent whose outcome is still unknown.
-    pub fn oldest_open_heartbeat(&self) -> Option<Time> {
+    pub(crate) fn oldest_open_heartbeat(&self) -> Option<Time> {
         let lease = self.lease.as_ref()?;
         match &lease.unconfirmed {
             Some(unconfirmed) => Some(unconfirmed.sent),
@@ -281,56 +281,56 @@ impl LeaderLease {
     }
 
     /// Whether a heartbeat has timed out and no later response has shown its outcome.
-    pub fn has_unconfirmed(&self) -> bool {
+    pub(crate) fn has_unconfirmed(&self) -> bool {
         self.get().is_some_and(|lease| lease.unconfirmed.is_some())
     }
 
     /// Whether the quorum record in the store may differ from the cached one, now or later.
-    pub fn quorum_may_change(&self) -> bool {
+    pub(crate) fn quorum_may_change(&self) -> bool {
         self.get().is_some_and(|lease| lease.unconfirmed_quorums().next().is_some())
     }
 
     /// Whether a standby that has flushed this far holds every synchronous commit of the current epoch.
-    pub fn covers_synchronous_commits(&self, flushed: Lsn) -> bool {
+    pub(crate) fn covers_synchronous_commits(&self, flushed: Lsn) -> bool {
         self.get().and_then(|lease| lease.synchronous_end).is_some_and(|end| flushed >= end)
     }
 
-    pub fn begin(&mut self, lease: Lease) {
+    pub(crate) fn begin(&mut self, lease: Lease) {
         self.lease = Some(lease);
     }
 
-    pub fn set_replaced_leader(&mut self, leader: Option<(Name, DataDirId)>) {
+    pub(crate) fn set_replaced_leader(&mut self, leader: Option<(Name, DataDirId)>) {
         let Some(lease) = &mut self.lease else { return };
         lease.replaced_leader = leader;
     }
 
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.lease = None;
     }
 
-    pub fn send(&mut self, heartbeat: SentHeartbeat) {
+    pub(crate) fn send(&mut self, heartbeat: SentHeartbeat) {
         let Some(lease) = &mut self.lease else { return };
         lease.in_flight = Some(heartbeat);
     }
 
     /// Removes the heartbeat in flight if it has this identifier.
-    pub fn take_in_flight(&mut self, id: OpId) -> Option<SentHeartbeat> {
+    pub(crate) fn take_in_flight(&mut self, id: OpId) -> Option<SentHeartbeat> {
         self.lease.as_mut()?.in_flight.take_if(|heartbeat| heartbeat.id == id)
     }
 
     /// Removes the overdue heartbeat with this identifier.
-    pub fn take_overdue(&mut self, id: OpId) -> Option<SentHeartbeat> {
+    pub(crate) fn take_overdue(&mut self, id: OpId) -> Option<SentHeartbeat> {
         let overdue = &mut self.lease.as_mut()?.unconfirmed.as_mut()?.overdue;
         Some(overdue.remove(overdue.iter().position(|heartbeat| heartbeat.id == id)?))
     }
 
-    pub fn is_overdue(&self, id: OpId) -> bool {
+    pub(crate) fn is_overdue(&self, id: OpId) -> bool {
         let unconfirmed = self.lease.as_ref().and_then(|lease| lease.unconfirmed.as_ref());
         unconfirmed.is_some_and(|unconfirmed| unconfirmed.overdue.iter().any(|heartbeat| heartbeat.id == id))
     }
 
     /// Keeps a heartbeat whose timeout has been noted, so that its late response counts.
-    pub fn keep_overdue(&mut self, heartbeat: SentHeartbeat) {
+    pub(crate) fn keep_overdue(&mut self, heartbeat: SentHeartbeat) {
         let Some(unconfirmed) = self.lease.as_mut().and_then(|lease| lease.unconfirmed.as_mut()) else {
             return;
         };
@@ -338,19 +338,24 @@ impl LeaderLease {
     }
 
     /// Stops waiting for the heartbeat in flight, because the store has changed the revision that it expects.
-    pub fn abandon_in_flight(&mut self) {
+    pub(crate) fn abandon_in_flight(&mut self) {
         let Some(lease) = &mut self.lease else { return };
         lease.in_flight = None;
     }
 
-    pub fn schedule_heartbeat(&mut self, time: Time) {
+    pub(crate) fn schedule_heartbeat(&mut self, time: Time) {
         let Some(lease) = &mut self.lease else { return };
         lease.next_heartbeat = time;
     }
 
     /// Handles a committed heartbeat. Its comparisons held, so no earlier heartbeat with an unknown outcome was applied,
     /// and none can be applied later.
-    pub fn confirm(&mut self, deadline: Time, record_revision: Revision, heartbeat_revision: Revision) {
+    pub(crate) fn confirm(
+        &mut self,
+        deadline: Time,
+        record_revision: Revision,
+        heartbeat_revision: Revision,
+    ) {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = lease.authority.max(deadline);
         lease.record_revision = record_revision;
@@ -364,7 +369,7 @@ impl LeaderLease {
     /// the first. An unchanged heartbeat means that they may still be applied. An older one comes from a restored store
     /// and proves nothing. Nor does one of an earlier leader, whose request a restored store can apply because it reissues revisions.
     /// Such a store can also apply an old heartbeat of this leader, so the lease counts at most from `sent_by`, when the stored one was sent.
-    pub fn resynchronize(&mut self, view: &View, sent_by: Option<Time>, duration: Span) {
+    pub(crate) fn resynchronize(&mut self, view: &View, sent_by: Option<Time>, duration: Span) {
         let Some(lease) = &mut self.lease else { return };
         let stored = view.revision(&Key::Heartbeat);
         let is_own = view.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
@@ -382,27 +387,27 @@ impl LeaderLease {
         lease.heartbeat_revision = stored;
     }
 
-    pub fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
+    pub(crate) fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
         let Some(lease) = &mut self.lease else { return };
         let sent = heartbeat.sent;
         let quorum = heartbeat.quorum().cloned();
         lease.unconfirmed.get_or_insert(Unconfirmed { sent, quorum, overdue: Vec::new() });
     }
 
-    pub fn note_grant_end(&mut self, member: Name, end: Time) {
+    pub(crate) fn note_grant_end(&mut self, member: Name, end: Time) {
         let Some(lease) = &mut self.lease else { return };
         let latest = lease.grant_ends.entry(member).or_default();
         *latest = end.max(*latest);
     }
 
-    pub fn add_grant(&mut self, member: Name, asked: Time) {
+    pub(crate) fn add_grant(&mut self, member: Name, asked: Time) {
         let Some(lease) = &mut self.lease else { return };
         let latest = lease.grants.entry(member).or_default();
         *latest = asked.max(*latest);
     }
 
     /// Extends the lease by failsafe grants requested at `since`. Returns whether the deadline moved.
-    pub fn extend_by_grants(&mut self, since: Time, duration: Span) -> bool {
+    pub(crate) fn extend_by_grants(&mut self, since: Time, duration: Span) -> bool {
         let Some(lease) = self.lease.as_mut().filter(|lease| since + duration > lease.authority) else {
             return false;
         };
@@ -411,43 +416,43 @@ impl LeaderLease {
         true
     }
 
-    pub fn set_failsafe_began(&mut self, time: Option<Time>) {
+    pub(crate) fn set_failsafe_began(&mut self, time: Option<Time>) {
         let Some(lease) = &mut self.lease else { return };
         lease.failsafe_began = time;
     }
 
     /// Replaces the deadline and drops the failsafe grants, which were given for another lease duration.
-    pub fn reset_deadline(&mut self, deadline: Time) {
+    pub(crate) fn reset_deadline(&mut self, deadline: Time) {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = deadline;
         self.forget_grants();
     }
 
-    pub fn forget_grants(&mut self) {
+    pub(crate) fn forget_grants(&mut self) {
         let Some(lease) = &mut self.lease else { return };
         lease.grants.clear();
         lease.grant_ends.clear();
         lease.granted_since = None;
     }
 
-    pub fn set_mode(&mut self, mode: FencingMode) {
+    pub(crate) fn set_mode(&mut self, mode: FencingMode) {
         let Some(lease) = &mut self.lease else { return };
         lease.mode = mode;
     }
 
     /// Gives the lease a finite deadline again after maintenance mode.
-    pub fn limit(&mut self, deadline: Time) {
+    pub(crate) fn limit(&mut self, deadline: Time) {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = deadline;
     }
 
     /// Records that the primary commits asynchronously at this position, or with `None` that it may commit synchronously.
-    pub fn note_asynchronous_at(&mut self, position: Option<Lsn>) {
+    pub(crate) fn note_asynchronous_at(&mut self, position: Option<Lsn>) {
         let Some(lease) = &mut self.lease else { return };
         lease.synchronous_end = position.map(|end| lease.synchronous_end.map_or(end, |known| known.min(end)));
     }
 
-    pub fn timers(&self, timers: &mut Timers, config: &Config) {
+    pub(crate) fn timers(&self, timers: &mut Timers, config: &Config) {
         let (Some(lease), Some(kill_deadline)) = (&self.lease, self.kill_deadline(config)) else { return };
         if lease.in_flight.is_none() {
             timers.add(lease.next_heartbeat, Timer::Heartbeat);
@@ -463,7 +468,7 @@ impl LeaderLease {
 
     /// Passes the lease's times, revisions and identifiers to `visitor`. `useful` is the age beyond which a
     /// confirmed heartbeat no longer extends the lease.
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
         let Some(lease) = &mut self.lease else { return };
         visitor.nonce(&mut lease.nonce);
         visitor.due(&mut lease.authority);

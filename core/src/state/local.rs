@@ -36,7 +36,7 @@ fn other_nonce(nonce: Nonce) -> Nonce {
 }
 
 impl LocalInstance {
-    pub fn new(persistent: PersistentState) -> LocalInstance {
+    pub(crate) fn new(persistent: PersistentState) -> LocalInstance {
         LocalInstance {
             instance: Instance::Unknown,
             persistent,
@@ -48,62 +48,62 @@ impl LocalInstance {
         }
     }
 
-    pub fn instance(&self) -> &Instance {
+    pub(crate) fn instance(&self) -> &Instance {
         &self.instance
     }
 
-    pub fn data(&self) -> Option<&Data> {
+    pub(crate) fn data(&self) -> Option<&Data> {
         self.instance.data()
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         matches!(self.instance, Instance::Stopped { .. })
     }
 
-    pub fn is_writable(&self) -> bool {
+    pub(crate) fn is_writable(&self) -> bool {
         matches!(self.instance, Instance::Primary { .. })
     }
 
-    pub fn persistent(&self) -> &PersistentState {
+    pub(crate) fn persistent(&self) -> &PersistentState {
         &self.persistent
     }
 
-    pub fn data_dir(&self) -> DataDirId {
+    pub(crate) fn data_dir(&self) -> DataDirId {
         self.persistent.copy
     }
 
     /// The highest epoch that this member has ever seen.
-    pub fn highest_epoch(&self) -> Epoch {
+    pub(crate) fn highest_epoch(&self) -> Epoch {
         self.persistent.highest
     }
 
     /// Whether this is the newest epoch in the data directory's lineage.
-    pub fn lineage_ends_with(&self, epoch: Epoch, nonce: Nonce) -> bool {
+    pub(crate) fn lineage_ends_with(&self, epoch: Epoch, nonce: Nonce) -> bool {
         self.persistent.lineage.last() == Some(&(epoch, nonce))
     }
 
-    pub fn is_manually_promoted(&self) -> bool {
+    pub(crate) fn is_manually_promoted(&self) -> bool {
         self.persistent.is_manually_promoted()
     }
 
-    pub fn needs_probe(&self) -> bool {
+    pub(crate) fn needs_probe(&self) -> bool {
         self.needs_probe
     }
 
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.disk_full
     }
 
-    pub fn is_unrewindable(&self) -> bool {
+    pub(crate) fn is_unrewindable(&self) -> bool {
         self.unrewindable == self.data_dir()
     }
 
     /// The epoch from whose leader the current data directory is to be re-cloned.
-    pub fn reclone_epoch(&self) -> Option<Epoch> {
+    pub(crate) fn reclone_epoch(&self) -> Option<Epoch> {
         self.reclone.filter(|(data_dir, _)| *data_dir == self.data_dir()).map(|(_, epoch)| epoch)
     }
 
-    pub fn observe(&mut self, Observation { instance, saved, full }: Observation) {
+    pub(crate) fn observe(&mut self, Observation { instance, saved, full }: Observation) {
         // An operation may have replaced the data directory even if its result was lost. For the same directory, the
         // state in memory is at least as new as the one on disk.
         if let Some(found) = saved.filter(|found| found.copy != self.data_dir()) {
@@ -118,12 +118,12 @@ impl LocalInstance {
         self.detect_manual_promotion();
     }
 
-    pub fn detect_manual_promotion(&mut self) {
+    pub(crate) fn detect_manual_promotion(&mut self) {
         self.persistent.detect_manual_promotion(&self.instance);
     }
 
     /// Treats the current timeline like that of a manual promotion: it has WAL that the elected one with this number lacks.
-    pub fn mark_timeline_rewritten(&mut self) {
+    pub(crate) fn mark_timeline_rewritten(&mut self) {
         let current = self.instance.data().map(|data| data.position.epoch);
         for (_, nonce) in self.persistent.lineage.iter_mut().filter(|(epoch, _)| Some(*epoch) == current) {
             *nonce = MANUAL_PROMOTION;
@@ -131,16 +131,16 @@ impl LocalInstance {
     }
 
     /// The newest timeline of the local WAL, if the lineage does not identify it.
-    pub fn unknown_timeline(&self) -> Option<Epoch> {
+    pub(crate) fn unknown_timeline(&self) -> Option<Epoch> {
         self.data().filter(|data| !lineage::is_known(&self.persistent, data)).map(|data| data.position.epoch)
     }
 
-    pub fn note_unelected_timeline(&mut self, timeline: Epoch) {
+    pub(crate) fn note_unelected_timeline(&mut self, timeline: Epoch) {
         self.unelected = Some(timeline);
     }
 
     /// Forgets that timeline once a rewind or a re-clone has removed it.
-    pub fn forget_removed_timeline(&mut self) {
+    pub(crate) fn forget_removed_timeline(&mut self) {
         if self.instance != Instance::Unknown {
             self.unelected = self
                 .unelected
@@ -150,7 +150,7 @@ impl LocalInstance {
 
     /// Adds the timelines that PostgreSQL followed on its own to the lineage. Otherwise no standby could verify this
     /// member's history after a promotion.
-    pub fn learn_lineage(&mut self, view: &View) {
+    pub(crate) fn learn_lineage(&mut self, view: &View) {
         // A clone that began in a standby cluster has no lineage, even if the cluster has been promoted since.
         let is_new_clone = self.persistent.lineage.is_empty() && !self.persistent.rewinding;
         if standby_cluster::is_standby_cluster(view)
@@ -211,12 +211,12 @@ impl LocalInstance {
     }
 
     /// Replaces the state that a copied data directory has inherited from its source.
-    pub fn identify(&mut self, persistent: PersistentState) {
+    pub(crate) fn identify(&mut self, persistent: PersistentState) {
         self.persistent = persistent;
     }
 
     /// Treats a standby as having no WAL until the next probe.
-    pub fn forget_follower_position(&mut self, name: &Name) {
+    pub(crate) fn forget_follower_position(&mut self, name: &Name) {
         if let Instance::Primary { followers, .. } = &mut self.instance
             && let Some(flushed) = followers.get_mut(name)
         {
@@ -224,12 +224,12 @@ impl LocalInstance {
         }
     }
 
-    pub fn note_epoch(&mut self, epoch: Epoch) {
+    pub(crate) fn note_epoch(&mut self, epoch: Epoch) {
         self.persistent.highest = self.persistent.highest.max(epoch);
     }
 
     /// Extends the lineage before any WAL of the current leader can arrive.
-    pub fn prepare_to_follow(&mut self, view: &View) {
+    pub(crate) fn prepare_to_follow(&mut self, view: &View) {
         let path = lineage::path(view, view.epoch()).unwrap_or_default();
         lineage::extend(&mut self.persistent.lineage, &path);
         self.note_epoch(view.epoch());
@@ -238,7 +238,7 @@ impl LocalInstance {
     }
 
     /// Extends the lineage before PostgreSQL can write WAL in this epoch.
-    pub fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
+    pub(crate) fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
         self.note_epoch(epoch);
         self.persistent.led = epoch;
         self.persistent.sealed = Epoch(0);
@@ -256,42 +256,42 @@ impl LocalInstance {
 
     /// Persists the intent before the seal is published, so that a restarted agent does not resume streaming while the
     /// seal may still reach the store.
-    pub fn prepare_to_seal(&mut self, epoch: Epoch) {
+    pub(crate) fn prepare_to_seal(&mut self, epoch: Epoch) {
         self.persistent.sealed = epoch;
     }
 
-    pub fn note_seal_withdrawn(&mut self) {
+    pub(crate) fn note_seal_withdrawn(&mut self) {
         self.persistent.sealed = Epoch(0);
     }
 
-    pub fn note_started_as_standby(&mut self) {
+    pub(crate) fn note_started_as_standby(&mut self) {
         self.persistent.led = Epoch(0);
     }
 
-    pub fn set_needs_probe(&mut self, needed: bool) {
+    pub(crate) fn set_needs_probe(&mut self, needed: bool) {
         self.needs_probe = needed;
     }
 
-    pub fn mark_unrewindable(&mut self) {
+    pub(crate) fn mark_unrewindable(&mut self) {
         self.unrewindable = self.data_dir();
     }
 
-    pub fn request_reclone(&mut self, epoch: Epoch) {
+    pub(crate) fn request_reclone(&mut self, epoch: Epoch) {
         self.reclone = Some((self.data_dir(), epoch));
     }
 
-    pub fn cancel_reclone(&mut self) {
+    pub(crate) fn cancel_reclone(&mut self) {
         self.reclone = None;
     }
 
     /// # Panics
     /// If the lineage is out of order.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let ascending = self.persistent.lineage.windows(2).all(|pair| pair[0].0 < pair[1].0);
         assert!(ascending, "the lineage {:?} is not in ascending order", self.persistent.lineage);
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visit_persistent_state(&mut self.persistent, visitor);
         visitor.copy(&mut self.unrewindable);
         if let Some((data_dir, _)) = &mut self.reclone {

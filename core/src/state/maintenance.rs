@@ -15,42 +15,42 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    pub fn new(requested: bool) -> Maintenance {
+    pub(crate) fn new(requested: bool) -> Maintenance {
         Maintenance { requested, must_recover: false, leader_missing: false }
     }
 
-    pub fn is_requested(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.requested
     }
 
-    pub fn must_recover(&self) -> bool {
+    pub(crate) fn must_recover(&self) -> bool {
         self.must_recover
     }
 
-    pub fn is_leader_missing(&self) -> bool {
+    pub(crate) fn is_leader_missing(&self) -> bool {
         self.leader_missing
     }
 
     /// Turns maintenance mode on or off. `interrupted` means that this node is in the middle of stopping or
     /// starting PostgreSQL, so it must still bring the server up.
-    pub fn set_requested(&mut self, requested: bool, interrupted: bool) {
+    pub(crate) fn set_requested(&mut self, requested: bool, interrupted: bool) {
         if requested != self.requested {
             *self = Maintenance { requested, must_recover: requested && interrupted, leader_missing: false };
         }
     }
 
     /// Keeps this node managing PostgreSQL until the server is up. Has no effect outside maintenance mode.
-    pub fn require_recovery(&mut self) {
+    pub(crate) fn require_recovery(&mut self) {
         self.must_recover = self.requested;
     }
 
-    pub fn end_recovery(&mut self) {
+    pub(crate) fn end_recovery(&mut self) {
         self.must_recover = false;
     }
 
     /// Records whether the unfenced leader has stopped sending heartbeats. Returns true if it has just gone
     /// missing.
-    pub fn set_leader_missing(&mut self, missing: bool) -> bool {
+    pub(crate) fn set_leader_missing(&mut self, missing: bool) -> bool {
         !core::mem::replace(&mut self.leader_missing, missing) && missing
     }
 }

@@ -81,7 +81,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub fn new(config: Arc<Config>, incarnation: Incarnation, persistent: PersistentState) -> State {
+    pub(crate) fn new(config: Arc<Config>, incarnation: Incarnation, persistent: PersistentState) -> State {
         State {
             maintenance: maintenance::Maintenance::new(config.paused),
             settings: settings::Settings::new(config),
@@ -107,30 +107,30 @@ impl State {
         }
     }
 
-    pub fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Config {
         self.settings.config()
     }
 
-    pub fn options(&self) -> &Options {
+    pub(crate) fn options(&self) -> &Options {
         self.settings.options()
     }
 
     /// The highest timeline that this member has found in the archive.
-    pub fn archived_timeline(&self) -> Epoch {
+    pub(crate) fn archived_timeline(&self) -> Epoch {
         self.options().archived_timeline.max(self.host.findings().archived_timeline)
     }
 
     /// Whether strict mode is in effect.
-    pub fn is_strict(&self) -> bool {
+    pub(crate) fn is_strict(&self) -> bool {
         self.store.view().is_strict(self.config())
     }
 
     /// This member's name.
-    pub fn me(&self) -> &Name {
+    pub(crate) fn me(&self) -> &Name {
         &self.config().me
     }
 
-    pub fn instance(&self) -> &Instance {
+    pub(crate) fn instance(&self) -> &Instance {
         self.local.instance()
     }
 }

@@ -51,60 +51,60 @@ struct Failing {
 }
 
 impl OperationRunner {
-    pub fn running(&self) -> Option<&Op> {
+    pub(crate) fn running(&self) -> Option<&Op> {
         self.running.as_ref().map(|running| &running.op)
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.running.is_none()
     }
 
-    pub fn is_setting_sync_standbys(&self) -> bool {
+    pub(crate) fn is_setting_sync_standbys(&self) -> bool {
         matches!(self.running(), Some(Op::Require(_)))
     }
 
-    pub fn is_failing(&self, op: &Op) -> bool {
+    pub(crate) fn is_failing(&self, op: &Op) -> bool {
         self.failing.as_ref().is_some_and(|failing| failing.op == *op)
     }
 
-    pub fn escalation(&self) -> Escalation {
+    pub(crate) fn escalation(&self) -> Escalation {
         self.escalation
     }
 
     /// Whether no operation is running and `op` is not waiting out a retry delay.
-    pub fn can_start(&self, op: &Op, epoch: Epoch, now: Time) -> bool {
+    pub(crate) fn can_start(&self, op: &Op, epoch: Epoch, now: Time) -> bool {
         let delays =
             |failing: &Failing| failing.op == *op && failing.epoch == epoch && now < failing.backoff.until();
         self.is_idle() && now >= self.retry_at && !self.failing.as_ref().is_some_and(delays)
     }
 
     /// Whether `op` may start now, cancelling a different running operation.
-    pub fn can_preempt(&self, op: &Op, now: Time) -> bool {
+    pub(crate) fn can_preempt(&self, op: &Op, now: Time) -> bool {
         self.running().map_or(now >= self.retry_at, |running| running != op)
     }
 
-    pub fn start(&mut self, id: OpId, op: Op) {
+    pub(crate) fn start(&mut self, id: OpId, op: Op) {
         self.running = Some(Running { id, op });
     }
 
     /// Removes the running operation if it has this identifier.
-    pub fn finish(&mut self, id: OpId) -> Option<Op> {
+    pub(crate) fn finish(&mut self, id: OpId) -> Option<Op> {
         self.running.take_if(|running| running.id == id).map(|running| running.op)
     }
 
-    pub fn delay_until(&mut self, time: Time) {
+    pub(crate) fn delay_until(&mut self, time: Time) {
         self.retry_at = time;
     }
 
-    pub fn end_delay(&mut self, now: Time) {
+    pub(crate) fn end_delay(&mut self, now: Time) {
         self.retry_at = self.retry_at.min(now);
     }
 
-    pub fn note_success(&mut self, op: &Op) {
+    pub(crate) fn note_success(&mut self, op: &Op) {
         self.failing.take_if(|failing| failing.op == *op);
     }
 
-    pub fn back_off(&mut self, op: &Op, epoch: Epoch, config: &Config, now: Time) {
+    pub(crate) fn back_off(&mut self, op: &Op, epoch: Epoch, config: &Config, now: Time) {
         if config.retry_longest <= config.retry_after {
             return;
         }
@@ -114,26 +114,26 @@ impl OperationRunner {
         self.failing = Some(Failing { op: op.clone(), epoch, backoff });
     }
 
-    pub fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.failing = None;
     }
 
-    pub fn escalate(&mut self, to: Escalation) {
+    pub(crate) fn escalate(&mut self, to: Escalation) {
         self.escalation = self.escalation.max(to);
     }
 
-    pub fn note_state_known(&mut self) {
+    pub(crate) fn note_state_known(&mut self) {
         self.escalation = Escalation::Untried;
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         timers.add(self.retry_at, Timer::Retry);
         if let Some(failing) = &self.failing {
             timers.add(failing.backoff.until(), Timer::Retry);
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visitor.due(&mut self.retry_at);
         if let Some(failing) = &mut self.failing {
             failing.backoff.visit(visitor);

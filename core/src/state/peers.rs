@@ -19,80 +19,80 @@ pub(crate) struct PeerRequests {
 }
 
 impl PeerRequests {
-    pub fn may_probe(&self, now: Time) -> bool {
+    pub(crate) fn may_probe(&self, now: Time) -> bool {
         now >= self.next_probe
     }
 
-    pub fn allow_probe(&mut self, now: Time) {
+    pub(crate) fn allow_probe(&mut self, now: Time) {
         self.next_probe = self.next_probe.min(now);
     }
 
-    pub fn note_probed(&mut self, now: Time, is_leader_slow: bool) {
+    pub(crate) fn note_probed(&mut self, now: Time, is_leader_slow: bool) {
         self.next_probe = now + if is_leader_slow { SLOW_PROBE_INTERVAL } else { PROBE_INTERVAL };
     }
 
-    pub fn try_request_grant(&mut self, member: &Name, now: Time) -> bool {
+    pub(crate) fn try_request_grant(&mut self, member: &Name, now: Time) -> bool {
         self.grants.try_start(member, now)
     }
 
-    pub fn allow_overlapping_grant_request(&mut self, member: &Name, now: Time) {
+    pub(crate) fn allow_overlapping_grant_request(&mut self, member: &Name, now: Time) {
         self.grants.allow_overlap(member, now);
     }
 
-    pub fn finish_grant_request(&mut self, member: &Name, now: Time, granted: bool) {
+    pub(crate) fn finish_grant_request(&mut self, member: &Name, now: Time, granted: bool) {
         self.grants.finish(member, now, granted);
     }
 
     /// Lets the pauses before probes and failsafe requests end by `end`.
-    pub fn limit_pauses(&mut self, end: Time) {
+    pub(crate) fn limit_pauses(&mut self, end: Time) {
         self.next_probe = self.next_probe.min(end);
         self.grants.limit_pauses(end);
     }
 
-    pub fn may_query(&self, now: Time) -> bool {
+    pub(crate) fn may_query(&self, now: Time) -> bool {
         now >= self.queries.next_query()
     }
 
-    pub fn end_queries(&mut self) {
+    pub(crate) fn end_queries(&mut self) {
         self.queries = SuccessorQueries::default();
     }
 
-    pub fn presume_alive(&mut self, member: &Name, now: Time, ttl: Span) -> bool {
+    pub(crate) fn presume_alive(&mut self, member: &Name, now: Time, ttl: Span) -> bool {
         self.queries.presume_alive(member, now, ttl)
     }
 
-    pub fn end_presumption(&mut self, member: &Name) {
+    pub(crate) fn end_presumption(&mut self, member: &Name) {
         self.queries.reset(member);
     }
 
-    pub fn begin_query(&mut self, now: Time) {
+    pub(crate) fn begin_query(&mut self, now: Time) {
         self.queries.start(now);
         self.candidacies.clear();
     }
 
-    pub fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
+    pub(crate) fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
         &self.candidacies
     }
 
-    pub fn note_candidacy(&mut self, member: Name, candidacy: Option<Candidacy>) {
+    pub(crate) fn note_candidacy(&mut self, member: Name, candidacy: Option<Candidacy>) {
         self.candidacies.extend(candidacy.map(|candidacy| (member, candidacy)));
     }
 
-    pub fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.backlog
     }
 
-    pub fn set_backlog(&mut self, bytes: u64) {
+    pub(crate) fn set_backlog(&mut self, bytes: u64) {
         self.backlog = bytes;
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         for time in self.grants.times().chain([self.next_probe, self.queries.next_query()]) {
             timers.add(time, Timer::Retry);
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
         visitor.due(&mut self.next_probe);
         self.grants.visit(visitor);
         self.queries.visit(visitor, ttl);

@@ -22,52 +22,52 @@ pub(crate) struct Wait {
 }
 
 impl RemoteStandbys {
-    pub fn was_handed_over(&self) -> bool {
+    pub(crate) fn was_handed_over(&self) -> bool {
         self.was_handed_over
     }
 
-    pub fn wait(&self) -> Option<Wait> {
+    pub(crate) fn wait(&self) -> Option<Wait> {
         self.wait
     }
 
     /// `None` until the first probe has ended.
-    pub fn is_alive(&self, name: &Name) -> Option<bool> {
+    pub(crate) fn is_alive(&self, name: &Name) -> Option<bool> {
         self.is_alive.get(name).copied()
     }
 
-    pub fn begin_lease(&mut self, was_handed_over: bool) {
+    pub(crate) fn begin_lease(&mut self, was_handed_over: bool) {
         *self = RemoteStandbys { was_handed_over, ..RemoteStandbys::default() };
     }
 
     /// Begins the wait, unless it has begun.
-    pub fn begin_wait(&mut self, now: Time, limit: Span) {
+    pub(crate) fn begin_wait(&mut self, now: Time, limit: Span) {
         self.wait.get_or_insert(Wait { until: now + limit, next_probe: now });
     }
 
-    pub fn end_wait(&mut self) {
+    pub(crate) fn end_wait(&mut self) {
         if self.wait.take().is_some() {
             self.is_alive.clear();
         }
     }
 
-    pub fn schedule_probe(&mut self, time: Time) {
+    pub(crate) fn schedule_probe(&mut self, time: Time) {
         if let Some(wait) = &mut self.wait {
             wait.next_probe = time;
         }
     }
 
-    pub fn note_probe(&mut self, name: Name, is_alive: bool) {
+    pub(crate) fn note_probe(&mut self, name: Name, is_alive: bool) {
         self.is_alive.insert(name, is_alive);
     }
 
     /// Forgets the probes of members that have connected again.
-    pub fn note_connected<'a>(&mut self, names: impl Iterator<Item = &'a Name>) {
+    pub(crate) fn note_connected<'a>(&mut self, names: impl Iterator<Item = &'a Name>) {
         for name in names {
             self.is_alive.remove(name);
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         if let Some(wait) = &mut self.wait {
             visitor.due(&mut wait.until);
             visitor.due(&mut wait.next_probe);

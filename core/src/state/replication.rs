@@ -58,34 +58,34 @@ pub(crate) struct VerifiedSetting {
 }
 
 impl SyncReplication {
-    pub fn verified(&self) -> Option<&VerifiedSetting> {
+    pub(crate) fn verified(&self) -> Option<&VerifiedSetting> {
         self.verified.as_ref()
     }
 
-    pub fn grace_start(&self) -> Time {
+    pub(crate) fn grace_start(&self) -> Time {
         self.grace_start
     }
 
     /// The time from which a standby that is not streaming counts as absent.
-    pub fn absent_since(&self, name: &Name) -> Time {
+    pub(crate) fn absent_since(&self, name: &Name) -> Time {
         self.last_streaming.get(name).map_or(self.grace_start, |last| self.grace_start.max(*last))
     }
 
-    pub fn restart_grace_period(&mut self, now: Time) {
+    pub(crate) fn restart_grace_period(&mut self, now: Time) {
         self.grace_start = now;
     }
 
-    pub fn note_streaming<'a>(&mut self, standbys: impl Iterator<Item = &'a Name>, now: Time) {
+    pub(crate) fn note_streaming<'a>(&mut self, standbys: impl Iterator<Item = &'a Name>, now: Time) {
         self.last_streaming.extend(standbys.map(|name| (name.clone(), now)));
     }
 
     /// Whether a standby is known to have flushed WAL after `time`.
-    pub fn has_flushed_after(&self, time: Time) -> bool {
+    pub(crate) fn has_flushed_after(&self, time: Time) -> bool {
         self.progress.is_some_and(|progress| progress.flushed_after > time)
     }
 
     /// Records a probe of an asynchronous primary, and whether a standby has flushed WAL since the previous one.
-    pub fn note_probe(&mut self, now: Time, has_flushed: bool) {
+    pub(crate) fn note_probe(&mut self, now: Time, has_flushed: bool) {
         let progress = self.progress.get_or_insert_default();
         if has_flushed {
             progress.flushed_after = progress.last_probe;
@@ -94,25 +94,25 @@ impl SyncReplication {
     }
 
     /// Records whether commits stay in this member's site, and returns whether that is a change.
-    pub fn note_local_commits(&mut self, are_local: bool) -> bool {
+    pub(crate) fn note_local_commits(&mut self, are_local: bool) -> bool {
         core::mem::replace(&mut self.reported_local_commits, are_local) != are_local
     }
 
     /// Records whether this member commits alone, and returns whether that is a change.
-    pub fn note_commits_alone(&mut self, is_alone: bool) -> bool {
+    pub(crate) fn note_commits_alone(&mut self, is_alone: bool) -> bool {
         core::mem::replace(&mut self.reported_alone, is_alone) != is_alone
     }
 
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.verified = None;
     }
 
-    pub fn begin_change(&mut self, data_dirs: BTreeMap<Name, DataDirId>) {
+    pub(crate) fn begin_change(&mut self, data_dirs: BTreeMap<Name, DataDirId>) {
         self.applying = data_dirs;
     }
 
     /// Ends a change. `applied` is the new setting and its start position, if the primary is in synchronous mode.
-    pub fn finish_change(&mut self, applied: Option<(SyncStandbys, Lsn)>) {
+    pub(crate) fn finish_change(&mut self, applied: Option<(SyncStandbys, Lsn)>) {
         let data_dirs = core::mem::take(&mut self.applying);
         if let Some((standbys, lsn)) = applied {
             self.verified = Some(VerifiedSetting { standbys, lsn, data_dirs, former_leader: None });
@@ -120,13 +120,13 @@ impl SyncReplication {
     }
 
     /// Records the member that holds all commits of the server that has just been promoted.
-    pub fn note_former_leader(&mut self, leader: Option<(Name, DataDirId)>) {
+    pub(crate) fn note_former_leader(&mut self, leader: Option<(Name, DataDirId)>) {
         if let Some(verified) = &mut self.verified {
             verified.former_leader = leader;
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, synchronous: bool) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, synchronous: bool) {
         if let Some(verified) = &mut self.verified {
             for data_dir in verified.data_dirs.values_mut() {
                 visitor.copy(data_dir);

@@ -85,96 +85,96 @@ pub(crate) enum RestartStep {
 }
 
 impl OperatorRequests {
-    pub fn leader_change(&self) -> Option<&LeaderChange> {
+    pub(crate) fn leader_change(&self) -> Option<&LeaderChange> {
         self.leader_change.as_ref()
     }
 
-    pub fn is_exiting(&self) -> bool {
+    pub(crate) fn is_exiting(&self) -> bool {
         self.exiting
     }
 
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.held
     }
 
-    pub fn set_held(&mut self, held: bool) {
+    pub(crate) fn set_held(&mut self, held: bool) {
         self.held = held;
     }
 
-    pub fn is_running(&self, member: &Name) -> bool {
+    pub(crate) fn is_running(&self, member: &Name) -> bool {
         self.running_members.contains(member)
     }
 
-    pub fn set_running_members(&mut self, names: Vec<Name>) {
+    pub(crate) fn set_running_members(&mut self, names: Vec<Name>) {
         self.running_members = names;
     }
 
-    pub fn restart_step(&self) -> Option<RestartStep> {
+    pub(crate) fn restart_step(&self) -> Option<RestartStep> {
         self.restart.map(|restart| restart.step)
     }
 
-    pub fn is_restarting(&self) -> bool {
+    pub(crate) fn is_restarting(&self) -> bool {
         self.restart.is_some()
     }
 
     /// Whether PostgreSQL is about to be stopped for a restart, or is down for one.
-    pub fn is_restart_committed(&self) -> bool {
+    pub(crate) fn is_restart_committed(&self) -> bool {
         self.restart_step().is_some_and(|step| step != RestartStep::Requested)
     }
 
     /// Whether PostgreSQL is down for a restart rather than after a crash.
-    pub fn is_down_for_restart(&self) -> bool {
+    pub(crate) fn is_down_for_restart(&self) -> bool {
         matches!(self.restart_step(), Some(RestartStep::Stopped | RestartStep::Down))
     }
 
-    pub fn is_restart_overdue(&self, now: Time) -> bool {
+    pub(crate) fn is_restart_overdue(&self, now: Time) -> bool {
         self.restart.is_some_and(|restart| now >= restart.until)
     }
 
-    pub fn begin_exit(&mut self) {
+    pub(crate) fn begin_exit(&mut self) {
         self.exiting = true;
     }
 
-    pub fn begin_leader_change(&mut self, change: LeaderChange) {
+    pub(crate) fn begin_leader_change(&mut self, change: LeaderChange) {
         self.leader_change = Some(change);
     }
 
-    pub fn note_switchover_written(&mut self) {
+    pub(crate) fn note_switchover_written(&mut self) {
         if let Some(change) = &mut self.leader_change {
             change.written = true;
         }
     }
 
-    pub fn end_leader_change(&mut self) {
+    pub(crate) fn end_leader_change(&mut self) {
         self.leader_change = None;
     }
 
-    pub fn begin_restart(&mut self, request: RequestId, step: RestartStep, until: Time) {
+    pub(crate) fn begin_restart(&mut self, request: RequestId, step: RestartStep, until: Time) {
         self.restart = Some(Restart { request, step, until, leaves_sync: None, is_optional: false });
     }
 
-    pub fn make_restart_optional(&mut self) {
+    pub(crate) fn make_restart_optional(&mut self) {
         if let Some(restart) = &mut self.restart {
             restart.is_optional = true;
         }
     }
 
-    pub fn is_restart_optional(&self) -> bool {
+    pub(crate) fn is_restart_optional(&self) -> bool {
         self.restart.is_some_and(|restart| restart.is_optional)
     }
 
-    pub fn leave_sync(&mut self, until: Time) {
+    pub(crate) fn leave_sync(&mut self, until: Time) {
         if let Some(restart) = &mut self.restart {
             restart.leaves_sync = Some(until);
         }
     }
 
     /// Set from a standby's request to be replaced until the end of its restart: how long it waits for that.
-    pub fn leaves_sync(&self) -> Option<Time> {
+    pub(crate) fn leaves_sync(&self) -> Option<Time> {
         self.restart?.leaves_sync
     }
 
-    pub fn advance_restart(&mut self, step: RestartStep, until: Time) {
+    pub(crate) fn advance_restart(&mut self, step: RestartStep, until: Time) {
         if let Some(restart) = &mut self.restart {
             restart.step = step;
             restart.until = until;
@@ -182,11 +182,11 @@ impl OperatorRequests {
     }
 
     /// Ends the restart in progress and returns the request to reply to.
-    pub fn end_restart(&mut self) -> Option<RequestId> {
+    pub(crate) fn end_restart(&mut self) -> Option<RequestId> {
         self.restart.take().map(|restart| restart.request)
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         if let Some(change) = &self.leader_change {
             timers.add(change.until, Timer::Answer);
         }
@@ -198,7 +198,7 @@ impl OperatorRequests {
         }
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         if let Some(restart) = &mut self.restart {
             visitor.due(&mut restart.until);
             if let Some(until) = &mut restart.leaves_sync {

@@ -241,181 +241,181 @@ pub enum DemotionReason {
 }
 
 impl RoleState {
-    pub fn new() -> RoleState {
+    pub(crate) fn new() -> RoleState {
         RoleState { role: Role::Starting, halted: None }
     }
 
-    pub fn get(&self) -> &Role {
+    pub(crate) fn get(&self) -> &Role {
         &self.role
     }
 
-    pub fn halted(&self) -> Option<NeedsOperator> {
+    pub(crate) fn halted(&self) -> Option<NeedsOperator> {
         self.halted
     }
 
-    pub fn is_primary(&self) -> bool {
+    pub(crate) fn is_primary(&self) -> bool {
         matches!(self.role, Role::Primary(_))
     }
 
-    pub fn is_promoting(&self) -> bool {
+    pub(crate) fn is_promoting(&self) -> bool {
         matches!(self.role, Role::Promoting)
     }
 
-    pub fn is_candidate(&self) -> bool {
+    pub(crate) fn is_candidate(&self) -> bool {
         matches!(self.role, Role::Candidate(_))
     }
 
-    pub fn is_claiming(&self) -> bool {
+    pub(crate) fn is_claiming(&self) -> bool {
         matches!(self.role, Role::Claiming(_))
     }
 
-    pub fn is_standby(&self) -> bool {
+    pub(crate) fn is_standby(&self) -> bool {
         matches!(self.role, Role::Standby)
     }
 
-    pub fn is_demoting(&self) -> bool {
+    pub(crate) fn is_demoting(&self) -> bool {
         matches!(self.role, Role::Leaving(_))
     }
 
-    pub fn demotion_reason(&self) -> Option<&DemotionReason> {
+    pub(crate) fn demotion_reason(&self) -> Option<&DemotionReason> {
         if let Role::Leaving(demoting) = &self.role { Some(&demoting.reason) } else { None }
     }
 
-    pub fn has_kill_failed(&self) -> bool {
+    pub(crate) fn has_kill_failed(&self) -> bool {
         matches!(&self.role, Role::Leaving(demoting) if demoting.kill_failed)
     }
 
-    pub fn crash_restarts(&self) -> u8 {
+    pub(crate) fn crash_restarts(&self) -> u8 {
         self.primary().map_or(0, |primary| primary.restarts)
     }
 
-    pub fn switching_to(&self) -> Option<&Name> {
+    pub(crate) fn switching_to(&self) -> Option<&Name> {
         self.primary()?.switching_to.as_ref()
     }
 
-    pub fn refused_switchover(&self) -> Option<&Switchover> {
+    pub(crate) fn refused_switchover(&self) -> Option<&Switchover> {
         self.primary()?.refused.as_ref()
     }
 
-    pub fn catch_up(&self) -> Option<(Lsn, Time)> {
+    pub(crate) fn catch_up(&self) -> Option<(Lsn, Time)> {
         self.primary()?.catch_up
     }
 
-    pub fn must_finish_promotion(&self) -> bool {
+    pub(crate) fn must_finish_promotion(&self) -> bool {
         self.primary().is_some_and(|primary| !primary.promotion_finished)
     }
 
-    pub fn enter(&mut self, role: Role) {
+    pub(crate) fn enter(&mut self, role: Role) {
         self.role = role;
     }
 
-    pub fn halt(&mut self, reason: NeedsOperator) {
+    pub(crate) fn halt(&mut self, reason: NeedsOperator) {
         self.halted = Some(reason);
     }
 
-    pub fn begin_demotion(&mut self, reason: DemotionReason, is_optional: bool) {
+    pub(crate) fn begin_demotion(&mut self, reason: DemotionReason, is_optional: bool) {
         let restarts = if is_optional { self.primary().map(|primary| primary.restarts) } else { None };
         self.role = Role::Leaving(Demoting { reason, kill_failed: false, restarts });
     }
 
     /// Returns to the primary's role if the demotion is optional.
-    pub fn cancel_demotion(&mut self) {
+    pub(crate) fn cancel_demotion(&mut self) {
         if let Role::Leaving(Demoting { restarts: Some(restarts), .. }) = self.role {
             self.role = Role::Primary(PrimaryState { restarts, ..PrimaryState::default() });
         }
     }
 
-    pub fn make_demotion_final(&mut self) {
+    pub(crate) fn make_demotion_final(&mut self) {
         if let Role::Leaving(demoting) = &mut self.role {
             demoting.restarts = None;
         }
     }
 
-    pub fn note_kill_failed(&mut self) {
+    pub(crate) fn note_kill_failed(&mut self) {
         if let Role::Leaving(demoting) = &mut self.role {
             demoting.kill_failed = true;
         }
     }
 
-    pub fn note_wal_closed(&mut self) {
+    pub(crate) fn note_wal_closed(&mut self) {
         if let Role::Candidate(candidate) = &mut self.role {
             candidate.wal_closed = true;
         }
         self.set_prepared(true);
     }
 
-    pub fn is_prepared(&self) -> bool {
+    pub(crate) fn is_prepared(&self) -> bool {
         self.primary().is_some_and(|primary| primary.prepared)
     }
 
-    pub fn set_prepared(&mut self, prepared: bool) {
+    pub(crate) fn set_prepared(&mut self, prepared: bool) {
         self.update_primary(|primary| primary.prepared = prepared);
     }
 
-    pub fn replaces_data(&self) -> bool {
+    pub(crate) fn replaces_data(&self) -> bool {
         self.primary().is_some_and(|primary| primary.replaces_data)
     }
 
-    pub fn rewinds(&self) -> bool {
+    pub(crate) fn rewinds(&self) -> bool {
         self.primary().is_some_and(|primary| primary.rewinds)
     }
 
-    pub fn set_rewinds(&mut self, rewinds: bool) {
+    pub(crate) fn set_rewinds(&mut self, rewinds: bool) {
         self.update_primary(|primary| primary.rewinds = rewinds);
     }
 
-    pub fn set_replaces_data(&mut self, replaces: bool) {
+    pub(crate) fn set_replaces_data(&mut self, replaces: bool) {
         self.update_primary(|primary| primary.replaces_data = replaces);
     }
 
     /// Returns true only for the first call in a candidacy, so that the reason for waiting is logged once.
-    pub fn report_wait_once(&mut self) -> bool {
+    pub(crate) fn report_wait_once(&mut self) -> bool {
         let Role::Candidate(candidate) = &mut self.role else { return false };
         !core::mem::replace(&mut candidate.wait_reported, true)
     }
 
-    pub fn set_crash_restarts(&mut self, restarts: u8) {
+    pub(crate) fn set_crash_restarts(&mut self, restarts: u8) {
         self.update_primary(|primary| primary.restarts = restarts);
     }
 
-    pub fn set_promotion_finished(&mut self, finished: bool) {
+    pub(crate) fn set_promotion_finished(&mut self, finished: bool) {
         self.update_primary(|primary| primary.promotion_finished = finished);
     }
 
-    pub fn set_switching_to(&mut self, target: Option<Name>) {
+    pub(crate) fn set_switching_to(&mut self, target: Option<Name>) {
         self.update_primary(|primary| primary.switching_to = target);
     }
 
-    pub fn refuse_switchover(&mut self, refused: Switchover) {
+    pub(crate) fn refuse_switchover(&mut self, refused: Switchover) {
         self.update_primary(|primary| primary.refused = Some(refused));
     }
 
     /// Starts the wait for a lagging switchover target, unless it has started already.
-    pub fn begin_catch_up(&mut self, end: Lsn, until: Time) {
+    pub(crate) fn begin_catch_up(&mut self, end: Lsn, until: Time) {
         self.update_primary(|primary| primary.catch_up = primary.catch_up.or(Some((end, until))));
     }
 
-    pub fn exit_wait(&self) -> Option<Time> {
+    pub(crate) fn exit_wait(&self) -> Option<Time> {
         self.primary()?.exit_wait
     }
 
-    pub fn begin_exit_wait(&mut self, until: Time) {
+    pub(crate) fn begin_exit_wait(&mut self, until: Time) {
         self.update_primary(|primary| primary.exit_wait = Some(until));
     }
 
-    pub fn exit_end(&self) -> Option<Lsn> {
+    pub(crate) fn exit_end(&self) -> Option<Lsn> {
         self.primary()?.exit_end
     }
 
-    pub fn note_exit_end(&mut self, end: Lsn) {
+    pub(crate) fn note_exit_end(&mut self, end: Lsn) {
         self.update_primary(|primary| primary.exit_end = primary.exit_end.or(Some(end)));
     }
 
-    pub fn reset_exit_wait(&mut self) {
+    pub(crate) fn reset_exit_wait(&mut self) {
         self.update_primary(|primary| (primary.exit_wait, primary.exit_end) = (None, None));
     }
 
-    pub fn clear_switchover(&mut self) {
+    pub(crate) fn clear_switchover(&mut self) {
         self.update_primary(|primary| (primary.refused, primary.catch_up) = (None, None));
     }
 
@@ -431,7 +431,7 @@ impl RoleState {
 
     /// Passes the role's times, revisions and identifiers to `visitor`. `useful` is the age beyond which a
     /// successful claim leaves no time to promote.
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
         match &mut self.role {
             Role::Candidate(candidate) => {
                 candidate.base.visit(visitor);

@@ -21,21 +21,21 @@ pub(crate) struct Rollback {
 }
 
 impl Rollback {
-    pub fn last_seen(&self) -> Option<LastSeen> {
+    pub(crate) fn last_seen(&self) -> Option<LastSeen> {
         self.last_seen
     }
 
-    pub fn note_heartbeat(&mut self, mark: Nonce, now: Time, ttl: Span) {
+    pub(crate) fn note_heartbeat(&mut self, mark: Nonce, now: Time, ttl: Span) {
         self.heartbeats.retain(|(_, sent)| now < *sent + ttl);
         self.heartbeats.push((mark, now));
     }
 
-    pub fn heartbeat_sent(&self, mark: Nonce) -> Option<Time> {
+    pub(crate) fn heartbeat_sent(&self, mark: Nonce) -> Option<Time> {
         self.heartbeats.iter().find(|(other, _)| *other == mark).map(|(_, sent)| *sent)
     }
 
     /// Keeps the newer value, unless the data directory has changed.
-    pub fn see(&mut self, seen: LastSeen) {
+    pub(crate) fn see(&mut self, seen: LastSeen) {
         let is_outdated = |last: LastSeen| {
             last.data_dir != seen.data_dir || (last.epoch, last.revision) < (seen.epoch, seen.revision)
         };
@@ -44,33 +44,33 @@ impl Rollback {
         }
     }
 
-    pub fn rewritten(&self) -> Option<(Time, Lsn)> {
+    pub(crate) fn rewritten(&self) -> Option<(Time, Lsn)> {
         self.rewritten
     }
 
-    pub fn note_rewritten(&mut self, at: Time, end: Lsn) {
+    pub(crate) fn note_rewritten(&mut self, at: Time, end: Lsn) {
         self.rewritten = Some((at, end));
     }
 
-    pub fn reverted(&self) -> Option<DataDirId> {
+    pub(crate) fn reverted(&self) -> Option<DataDirId> {
         self.reverted
     }
 
-    pub fn set_reverted(&mut self, data_dir: Option<DataDirId>) {
+    pub(crate) fn set_reverted(&mut self, data_dir: Option<DataDirId>) {
         self.reverted = data_dir;
     }
 
-    pub fn is_unsaved(&self) -> bool {
+    pub(crate) fn is_unsaved(&self) -> bool {
         self.unsaved
     }
 
-    pub fn set_unsaved(&mut self, unsaved: bool) {
+    pub(crate) fn set_unsaved(&mut self, unsaved: bool) {
         self.unsaved = unsaved;
     }
 
     /// A visit clears the marks of all heartbeats, so one entry stands for those that are open, the oldest of which was sent at
     /// `open_since`. A model ends long before new WAL makes another rewrite due, so it only matters whether there was one.
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, open_since: Option<Time>) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, open_since: Option<Time>) {
         if let Some(seen) = &mut self.last_seen {
             visitor.copy(&mut seen.data_dir);
             visitor.nonce(&mut seen.nonce);

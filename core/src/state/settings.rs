@@ -52,7 +52,7 @@ impl Changes {
 }
 
 impl Settings {
-    pub fn new(config: Arc<Config>) -> Settings {
+    pub(crate) fn new(config: Arc<Config>) -> Settings {
         Settings {
             config,
             config_changes: Changes::default(),
@@ -61,53 +61,53 @@ impl Settings {
         }
     }
 
-    pub fn options(&self) -> &Options {
+    pub(crate) fn options(&self) -> &Options {
         &self.options
     }
 
-    pub fn set_options(&mut self, options: Options) {
+    pub(crate) fn set_options(&mut self, options: Options) {
         self.options = options;
     }
 
-    pub fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Config {
         &self.config
     }
 
-    pub fn adjustments(&self) -> Adjustments {
+    pub(crate) fn adjustments(&self) -> Adjustments {
         self.adjustments.as_deref().cloned().unwrap_or_else(|| {
             let configured = self.pending().unwrap_or(&self.config).clone();
             Adjustments { configured, absence: None }
         })
     }
 
-    pub fn set_adjustments(&mut self, adjustments: Adjustments) {
+    pub(crate) fn set_adjustments(&mut self, adjustments: Adjustments) {
         self.adjustments = adjustments.absence.is_some().then(|| Box::new(adjustments));
     }
 
-    pub fn pending(&self) -> Option<&Config> {
+    pub(crate) fn pending(&self) -> Option<&Config> {
         self.config_changes.pending.as_deref()
     }
 
-    pub fn previous_kill_deadline(&self) -> Option<Time> {
+    pub(crate) fn previous_kill_deadline(&self) -> Option<Time> {
         self.config_changes.previous_kill_deadline
     }
 
-    pub fn synchronous_since(&self) -> Option<Time> {
+    pub(crate) fn synchronous_since(&self) -> Option<Time> {
         self.config_changes.synchronous_since
     }
 
     /// Whether a request obtained at `asked` carried the current TTL.
-    pub fn had_current_ttl(&self, asked: Time) -> bool {
+    pub(crate) fn had_current_ttl(&self, asked: Time) -> bool {
         self.config_changes.ttl_changed_at.is_none_or(|changed| asked > changed)
     }
 
     /// Treats the open requests for grants like those for another TTL.
-    pub fn void_grant_requests(&mut self, now: Time) {
+    pub(crate) fn void_grant_requests(&mut self, now: Time) {
         self.config_changes.ttl_changed_at = Some(now);
     }
 
     /// Applies `wanted` except for its lease timings, which become pending.
-    pub fn change(&mut self, wanted: Config, now: Time) {
+    pub(crate) fn change(&mut self, wanted: Config, now: Time) {
         if self.config.acks == 0 && wanted.acks > 0 {
             self.config_changes.synchronous_since = Some(now);
         }
@@ -121,7 +121,7 @@ impl Settings {
     }
 
     /// Puts the pending lease timings into effect.
-    pub fn apply_pending(&mut self, now: Time) {
+    pub(crate) fn apply_pending(&mut self, now: Time) {
         let Some(pending) = self.config_changes.pending.take() else { return };
         if pending.ttl != self.config.ttl {
             self.config_changes.ttl_changed_at = Some(now);
@@ -129,15 +129,15 @@ impl Settings {
         self.config = pending;
     }
 
-    pub fn note_previous_kill_deadline(&mut self, deadline: Time) {
+    pub(crate) fn note_previous_kill_deadline(&mut self, deadline: Time) {
         self.config_changes.previous_kill_deadline = self.previous_kill_deadline().max(Some(deadline));
     }
 
-    pub fn forget_previous_kill_deadline(&mut self) {
+    pub(crate) fn forget_previous_kill_deadline(&mut self) {
         self.config_changes.previous_kill_deadline = None;
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         if self.options.standby_cluster_as_of.0 > 0 {
             visitor.revision(&Key::Initialize, &mut self.options.standby_cluster_as_of);
         }

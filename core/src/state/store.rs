@@ -61,13 +61,13 @@ pub(crate) struct StoreRequest {
 }
 
 impl StoreRequest {
-    pub fn sent(&self) -> Time {
+    pub(crate) fn sent(&self) -> Time {
         self.sent
     }
 }
 
 impl StoreCache {
-    pub fn new() -> StoreCache {
+    pub(crate) fn new() -> StoreCache {
         StoreCache {
             view: Arc::default(),
             changed_at: Time(0),
@@ -81,18 +81,18 @@ impl StoreCache {
         }
     }
 
-    pub fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &View {
         &self.view
     }
 
     /// The epoch of the lease record; 0 if there is none.
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.view.epoch()
     }
 
     /// The last activated epoch, which is the last one whose leader wrote a quorum record and accepted clients.
     /// In a standby cluster, the claim itself activates an epoch.
-    pub fn active_epoch(&self) -> Epoch {
+    pub(crate) fn active_epoch(&self) -> Epoch {
         if self.is_standby_cluster() {
             self.epoch()
         } else {
@@ -100,67 +100,67 @@ impl StoreCache {
         }
     }
 
-    pub fn is_standby_cluster(&self) -> bool {
+    pub(crate) fn is_standby_cluster(&self) -> bool {
         standby_cluster::is_standby_cluster(&self.view)
     }
 
-    pub fn activated_at(&self) -> Time {
+    pub(crate) fn activated_at(&self) -> Time {
         self.activation.1
     }
 
-    pub fn revision(&self, key: &Key) -> Revision {
+    pub(crate) fn revision(&self, key: &Key) -> Revision {
         self.view.revision(key)
     }
 
-    pub fn lease_record(&self) -> Option<&Versioned<LeaseRecord>> {
+    pub(crate) fn lease_record(&self) -> Option<&Versioned<LeaseRecord>> {
         self.view.lease.as_ref()
     }
 
-    pub fn heartbeat(&self) -> Option<&Versioned<Heartbeat>> {
+    pub(crate) fn heartbeat(&self) -> Option<&Versioned<Heartbeat>> {
         self.view.heartbeat.as_ref()
     }
 
-    pub fn quorum_record(&self) -> Option<&Versioned<QuorumRecord>> {
+    pub(crate) fn quorum_record(&self) -> Option<&Versioned<QuorumRecord>> {
         self.view.quorum_record.as_ref()
     }
 
-    pub fn quorum(&self) -> Option<&Quorum> {
+    pub(crate) fn quorum(&self) -> Option<&Quorum> {
         self.quorum_record().map(|record| &record.quorum)
     }
 
-    pub fn member(&self, name: &Name) -> Option<&Versioned<Member>> {
+    pub(crate) fn member(&self, name: &Name) -> Option<&Versioned<Member>> {
         self.view.members.get(name)
     }
 
-    pub fn seal(&self, name: &Name) -> Option<&Versioned<WalSeal>> {
+    pub(crate) fn seal(&self, name: &Name) -> Option<&Versioned<WalSeal>> {
         self.view.wal_seals.get(name)
     }
 
-    pub fn lease_version(&self) -> LeaseVersion {
+    pub(crate) fn lease_version(&self) -> LeaseVersion {
         LeaseVersion::of(&self.view)
     }
 
-    pub fn is_lease_released(&self) -> bool {
+    pub(crate) fn is_lease_released(&self) -> bool {
         self.lease_record().is_some_and(|record| record.released.is_some())
     }
 
     /// Whether the lease record has the unlimited TTL of maintenance mode.
-    pub fn lease_never_expires(&self) -> bool {
+    pub(crate) fn lease_never_expires(&self) -> bool {
         self.lease_record().is_some_and(|record| record.ttl == FOREVER)
     }
 
-    pub fn has_synchronous_quorum(&self) -> bool {
+    pub(crate) fn has_synchronous_quorum(&self) -> bool {
         self.quorum().is_some_and(|quorum| quorum.acks > 0)
     }
 
     /// Whether a member may be promoted, as far as is known. A member with a full disk publishes priority 0 but stays
     /// in the quorum, because the leader may be gone by the time it has space again.
-    pub fn is_promotable(&self, name: &Name) -> bool {
+    pub(crate) fn is_promotable(&self, name: &Name) -> bool {
         self.member(name).is_none_or(|member| member.priority > 0)
     }
 
     /// Whether a member has published a data directory other than `data_dir`.
-    pub fn was_recloned(&self, name: &Name, data_dir: DataDirId) -> bool {
+    pub(crate) fn was_recloned(&self, name: &Name, data_dir: DataDirId) -> bool {
         self.member(name).is_some_and(|member| member.copy != data_dir)
     }
 
@@ -168,7 +168,7 @@ impl StoreCache {
     ///
     /// The report keeps members that never saw the lost epoch from electing or bootstrapping. A later heartbeat overrides
     /// it: with a live leader, the report must come from a member of another cluster or of a copy of this one.
-    pub fn reported_rollback(&self) -> Option<NeedsOperator> {
+    pub(crate) fn reported_rollback(&self) -> Option<NeedsOperator> {
         let (seen, record) = self.view.epochs.last_key_value()?;
         let found = self.epoch();
         let refuted = found > Epoch(0) && self.revision(&Key::Heartbeat) > record.revision;
@@ -180,37 +180,37 @@ impl StoreCache {
         }
     }
 
-    pub fn changed_at(&self) -> Time {
+    pub(crate) fn changed_at(&self) -> Time {
         self.changed_at
     }
 
-    pub fn replaced_lease_end(&self) -> Time {
+    pub(crate) fn replaced_lease_end(&self) -> Time {
         self.replaced_lease_end
     }
 
-    pub fn last_read(&self) -> Option<Time> {
+    pub(crate) fn last_read(&self) -> Option<Time> {
         self.last_read
     }
 
-    pub fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.stale
     }
 
     /// Whether a request other than a heartbeat is in flight.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.request.is_some()
     }
 
-    pub fn is_backing_off(&self, now: Time) -> bool {
+    pub(crate) fn is_backing_off(&self, now: Time) -> bool {
         now < self.retry_at
     }
 
-    pub fn can_send(&self, now: Time) -> bool {
+    pub(crate) fn can_send(&self, now: Time) -> bool {
         !self.is_busy() && !self.is_backing_off(now)
     }
 
     /// Requires a new read. A read already in flight only suffices if it returns at least `min_epoch`.
-    pub fn mark_stale(&mut self, min_epoch: Epoch) {
+    pub(crate) fn mark_stale(&mut self, min_epoch: Epoch) {
         self.stale = true;
         for read in
             self.request.iter_mut().filter(|request| request.put.is_empty()).chain(&mut self.overdue_reads)
@@ -219,7 +219,13 @@ impl StoreCache {
         }
     }
 
-    pub fn begin_request(&mut self, id: OpId, sent: Time, put: Vec<Record>, unknown_timeline: Option<Epoch>) {
+    pub(crate) fn begin_request(
+        &mut self,
+        id: OpId,
+        sent: Time,
+        put: Vec<Record>,
+        unknown_timeline: Option<Epoch>,
+    ) {
         if !put.is_empty() {
             self.overdue_reads.clear();
         }
@@ -234,31 +240,31 @@ impl StoreCache {
     }
 
     /// Removes the request in flight if it has this identifier.
-    pub fn take_request(&mut self, id: OpId) -> Option<StoreRequest> {
+    pub(crate) fn take_request(&mut self, id: OpId) -> Option<StoreRequest> {
         self.request.take_if(|request| request.id == id)
     }
 
     /// When the request in flight was sent, if it is a read.
-    pub fn reading_since(&self) -> Option<Time> {
+    pub(crate) fn reading_since(&self) -> Option<Time> {
         self.request.as_ref().filter(|request| request.put.is_empty()).map(|read| read.sent)
     }
 
     /// Makes room for another request, but keeps the read in flight so that its late response counts.
-    pub fn keep_read_overdue(&mut self) {
+    pub(crate) fn keep_read_overdue(&mut self) {
         self.overdue_reads.extend(self.request.take());
     }
 
     /// Removes the overdue read with this identifier.
-    pub fn take_overdue_read(&mut self, id: OpId) -> Option<StoreRequest> {
+    pub(crate) fn take_overdue_read(&mut self, id: OpId) -> Option<StoreRequest> {
         Some(self.overdue_reads.remove(self.overdue_reads.iter().position(|read| read.id == id)?))
     }
 
-    pub fn is_overdue(&self, id: OpId) -> bool {
+    pub(crate) fn is_overdue(&self, id: OpId) -> bool {
         self.overdue_reads.iter().any(|read| read.id == id)
     }
 
     /// Records a successful read, after its view has been applied.
-    pub fn finish_read(&mut self, request: &StoreRequest, now: Time) {
+    pub(crate) fn finish_read(&mut self, request: &StoreRequest, now: Time) {
         if self.last_read.is_none() {
             // The node cannot know for how long the lease was unchanged before its first read.
             self.changed_at = now;
@@ -272,11 +278,11 @@ impl StoreCache {
         }
     }
 
-    pub fn back_off(&mut self, until: Time) {
+    pub(crate) fn back_off(&mut self, until: Time) {
         self.retry_at = until;
     }
 
-    pub fn apply_records(&mut self, records: Vec<Record>, revision: Revision) {
+    pub(crate) fn apply_records(&mut self, records: Vec<Record>, revision: Revision) {
         let view = Arc::make_mut(&mut self.view);
         for record in records {
             view.put(record, revision);
@@ -284,7 +290,7 @@ impl StoreCache {
     }
 
     /// Applies a complete view. `floor` is the revision that was known when it was requested.
-    pub fn apply_view(&mut self, view: View, floor: Revision) {
+    pub(crate) fn apply_view(&mut self, view: View, floor: Revision) {
         if view.as_of < self.view.as_of && view.as_of >= floor {
             // The watch has delivered newer records, but may have missed others.
             Arc::make_mut(&mut self.view).merge(view);
@@ -294,7 +300,7 @@ impl StoreCache {
     }
 
     /// Restarts the wait for lease expiry if the lease differs from `before`, and returns whether it does.
-    pub fn note_changes(&mut self, now: Time, before: &LeaseVersion) -> bool {
+    pub(crate) fn note_changes(&mut self, now: Time, before: &LeaseVersion) -> bool {
         if self.activation.0 != self.active_epoch() {
             self.activation = (self.active_epoch(), now);
         }
@@ -311,13 +317,13 @@ impl StoreCache {
         changed
     }
 
-    pub fn timers(&self, timers: &mut Timers) {
+    pub(crate) fn timers(&self, timers: &mut Timers) {
         timers.add(self.retry_at, Timer::Retry);
     }
 
     /// Passes the times, revisions and identifiers of the view and the request to `visitor`. `turns` are the
     /// delays after a lease change at which a member may act, in ascending order.
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
         visit_shared(&mut self.view, visitor);
         let mut reads: Vec<&mut Time> = self.last_read.iter_mut().collect();
         for read in &mut self.overdue_reads {

@@ -18,7 +18,7 @@ pub(crate) struct LeaseVersion {
 }
 
 impl LeaseVersion {
-    pub fn of(view: &View) -> LeaseVersion {
+    pub(crate) fn of(view: &View) -> LeaseVersion {
         LeaseVersion {
             record: view.lease.clone(),
             heartbeat: view.heartbeat.clone(),
@@ -26,7 +26,7 @@ impl LeaseVersion {
         }
     }
 
-    pub fn record(&self) -> Option<&Versioned<LeaseRecord>> {
+    pub(crate) fn record(&self) -> Option<&Versioned<LeaseRecord>> {
         self.record.as_ref()
     }
 

@@ -97,7 +97,7 @@ pub struct LastSeen {
 
 impl Options {
     /// Whether every field has its default value.
-    pub fn is_default(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         *self == Options::default()
     }
 }

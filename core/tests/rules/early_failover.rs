@@ -31,7 +31,7 @@ fn follower_under(acks: usize, suspect_after: Span) -> Host {
     b
 }
 
-pub fn follower() -> Host {
+pub(crate) fn follower() -> Host {
     follower_under(1, SUSPECT_AFTER)
 }
 
@@ -244,11 +244,11 @@ fn standby_knows_how_long_leader_is_current() {
 }
 
 /// A primary with early failover enabled, whose commits wait for `acks` standbys.
-pub fn early_failover_primary(acks: usize) -> Host {
+pub(crate) fn early_failover_primary(acks: usize) -> Host {
     early_failover_primary_with(acks, config("a"))
 }
 
-pub fn early_failover_primary_with(acks: usize, config: Config) -> Host {
+pub(crate) fn early_failover_primary_with(acks: usize, config: Config) -> Host {
     let mut a = Host::primary_with(Config { suspect_after: SUSPECT_AFTER, ..config });
     let members = if acks > 0 { ["b", "c", "d"].map(Name::from).into() } else { BTreeSet::new() };
     let mut instance = writable(at(2, 200), &[("b", 200), ("c", 200), ("e", 200)]);

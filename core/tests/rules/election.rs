@@ -10,14 +10,14 @@ use primacy_core::{DataDirId, Epoch, Event, Guard, Input, Lsn, Nonce, Output, Po
 use std::sync::Arc;
 
 /// The lease duration in these tests.
-pub const TTL: Span = secs(5);
+pub(crate) const TTL: Span = secs(5);
 
-pub fn election_at(host: &Host) -> Option<Time> {
+pub(crate) fn election_at(host: &Host) -> Option<Time> {
     host.node.deadline(host.now).filter(|(_, why)| *why == Timer::Election).map(|(time, _)| time)
 }
 
 /// The lease record of `a` in epoch 2 after its release.
-pub fn release(end: Option<u64>, to: Option<&str>) -> Record {
+pub(crate) fn release(end: Option<u64>, to: Option<&str>) -> Record {
     let released = Some(Released { end: end.map(Lsn), to: to.map(Into::into) });
     Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })
 }
@@ -424,7 +424,7 @@ fn no_candidacy_with_wal_of_unknown_epoch() {
 }
 
 /// Candidate `b` at byte 200 after the wait for other seals, when `a` last published the WAL end `end`.
-pub fn lagging_candidate(end: u64) -> Host {
+pub(crate) fn lagging_candidate(end: u64) -> Host {
     let mut b = Host::standby();
     b.write_watched([heartbeat(2, end)]);
     let mut b = store_seal(candidate_of(b));
@@ -504,7 +504,7 @@ fn lag_limit_waits_for_seal_of_unactivated_leader() {
 }
 
 /// The WAL end in the store's latest heartbeat.
-pub fn published(store: &primacy_core::store::View) -> u64 {
+pub(crate) fn published(store: &primacy_core::store::View) -> u64 {
     store.heartbeat.as_ref().unwrap().end.0
 }
 

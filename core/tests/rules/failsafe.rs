@@ -21,7 +21,7 @@ fn with_failsafe(config: Config) -> Config {
 }
 
 /// Primary `a` in failsafe mode, just after a heartbeat. `acks` of `b` and `c` must acknowledge each commit.
-pub fn failsafe_leader(acks: usize) -> Host {
+pub(crate) fn failsafe_leader(acks: usize) -> Host {
     let mut a = Host::primary_with(with_failsafe(config("a")));
     a.observe(writable(at(2, 200), &[("b", 200), ("c", 200)]));
     a.settle();

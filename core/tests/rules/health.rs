@@ -8,10 +8,10 @@ use primacy_core::store::{Record, Released, Request};
 use primacy_core::{Command, Config, Epoch, Event, Guard, Input, Span, Time, Timer};
 
 /// The `health_age` in these tests: how long a primary may go without a successful probe.
-pub const AGE: Span = secs(3);
+pub(crate) const AGE: Span = secs(3);
 
 /// A primary that has just been probed successfully, with these electable standbys.
-pub fn primary(electable: &[&str]) -> Host {
+pub(crate) fn primary(electable: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { health_age: AGE, ..config("a") });
     a.write_watched([Record::Quorum(quorum_record(2, "a", electable))]);
     let streams: Vec<(&str, u64)> = electable.iter().map(|name| (*name, 200)).collect();
@@ -22,7 +22,7 @@ pub fn primary(electable: &[&str]) -> Host {
 }
 
 /// Advances to `until`, confirming every heartbeat on the way.
-pub fn heartbeat_until(a: &mut Host, until: Time) {
+pub(crate) fn heartbeat_until(a: &mut Host, until: Time) {
     while let Some((time, why)) = a.node.deadline(a.now).filter(|(time, _)| *time < until) {
         a.wake_at(time);
         if why == Timer::Heartbeat {
@@ -35,7 +35,7 @@ pub fn heartbeat_until(a: &mut Host, until: Time) {
 }
 
 /// Advances by the health timeout without a successful probe.
-pub fn expire_health_timeout(mut a: Host) -> Host {
+pub(crate) fn expire_health_timeout(mut a: Host) -> Host {
     let until = a.now + AGE;
     heartbeat_until(&mut a, until);
     a.input(Input::Wake);

@@ -20,40 +20,40 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The time at which tests start. It is far from zero, so that saturating subtraction cannot hide an error.
-pub const START: Time = Time(1_000_000_000);
+pub(crate) const START: Time = Time(1_000_000_000);
 
 /// The cluster's system identifier.
-pub const SYSTEM: SystemId = SystemId(77);
+pub(crate) const SYSTEM: SystemId = SystemId(77);
 
-pub const fn us(n: u64) -> Span {
+pub(crate) const fn us(n: u64) -> Span {
     Span(n)
 }
 
-pub const fn ms(n: u64) -> Span {
+pub(crate) const fn ms(n: u64) -> Span {
     Span::millis(n)
 }
 
-pub const fn secs(n: u64) -> Span {
+pub(crate) const fn secs(n: u64) -> Span {
     Span::secs(n)
 }
 
 /// A WAL position from a timeline and a byte offset.
-pub fn at(epoch: u32, lsn: u64) -> Position {
+pub(crate) fn at(epoch: u32, lsn: u64) -> Position {
     Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }
 }
 
 /// The initial data directory ID of a member, derived from its name.
-pub fn data_dir_id(member: &str) -> DataDirId {
+pub(crate) fn data_dir_id(member: &str) -> DataDirId {
     DataDirId(u64::from(member.as_bytes()[0]))
 }
 
 /// The nonce of an epoch that began before the test.
-pub fn nonce_of(epoch: u32) -> Nonce {
+pub(crate) fn nonce_of(epoch: u32) -> Nonce {
     Nonce(u64::from(epoch) * 10)
 }
 
 /// The persistent state of a member whose WAL spans these epochs. Member `a` was the leader of the last one.
-pub fn persistent_state(member: &str, lineage: &[u32]) -> PersistentState {
+pub(crate) fn persistent_state(member: &str, lineage: &[u32]) -> PersistentState {
     let lineage: Vec<_> = lineage.iter().map(|epoch| (Epoch(*epoch), nonce_of(*epoch))).collect();
     let highest = lineage.last().map_or(Epoch(0), |(epoch, _)| *epoch);
     let led = if member == "a" { highest } else { Epoch(0) };
@@ -61,39 +61,39 @@ pub fn persistent_state(member: &str, lineage: &[u32]) -> PersistentState {
 }
 
 /// A data directory at this position. Timeline `n + 1` branches off timeline `n` at byte `100 * n`.
-pub fn data(position: Position) -> Data {
+pub(crate) fn data(position: Position) -> Data {
     let forks = (1..=position.epoch.0).map(|epoch| (Epoch(epoch), fork_of(epoch)));
     Data { system: SYSTEM, position, forks: Arc::new(forks.collect()) }
 }
 
 /// The position at which the timeline of `epoch` branched off its parent.
-pub fn fork_of(epoch: u32) -> Position {
+pub(crate) fn fork_of(epoch: u32) -> Position {
     at(epoch - 1, u64::from(epoch - 1) * 100)
 }
 
 /// A cleanly stopped PostgreSQL that was a standby.
-pub fn stopped(position: Position) -> Instance {
+pub(crate) fn stopped(position: Position) -> Instance {
     Instance::Stopped { data: data(position), clean: true, signal: true }
 }
 
 /// A standby that has no WAL source.
-pub fn in_recovery(position: Position) -> Instance {
+pub(crate) fn in_recovery(position: Position) -> Instance {
     Instance::Standby { data: data(position), source: None, streaming: false, ready: true, starved: false }
 }
 
 /// A writable PostgreSQL with these streaming standbys and their WAL positions.
-pub fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
+pub(crate) fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
     let followers = followers.iter().map(|(name, lsn)| ((*name).into(), Lsn(*lsn))).collect();
     Instance::Primary { data: data(position), followers, checkpointed: true, acks: SyncStandbys::default() }
 }
 
 /// Live standbys with the ends of their WAL.
-pub fn peers(ends: &[(&str, u64)]) -> BTreeMap<Name, successor::Candidacy> {
+pub(crate) fn peers(ends: &[(&str, u64)]) -> BTreeMap<Name, successor::Candidacy> {
     ends.iter().map(|(name, end)| ((*name).into(), successor::Candidacy::new(Lsn(*end)))).collect()
 }
 
 /// A lease record with a `ttl` of 5 s.
-pub fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
+pub(crate) fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
     let nonce = nonce_of(epoch);
     LeaseRecord {
         epoch: Epoch(epoch),
@@ -108,12 +108,12 @@ pub fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
 }
 
 /// A heartbeat from the leader of `epoch`, whose WAL ends at `end`.
-pub fn heartbeat(epoch: u32, end: u64) -> Record {
+pub(crate) fn heartbeat(epoch: u32, end: u64) -> Record {
     Record::Heartbeat(Heartbeat::new(Epoch(epoch), Lsn(end), Nonce(0)))
 }
 
 /// The asynchronous election quorum record that `leader` wrote in `epoch`.
-pub fn quorum_record(epoch: u32, leader: &str, electable: &[&str]) -> QuorumRecord {
+pub(crate) fn quorum_record(epoch: u32, leader: &str, electable: &[&str]) -> QuorumRecord {
     let members = electable.iter().map(|name| ((*name).into(), data_dir_id(name))).collect();
     QuorumRecord {
         epoch: Epoch(epoch),
@@ -124,17 +124,17 @@ pub fn quorum_record(epoch: u32, leader: &str, electable: &[&str]) -> QuorumReco
 }
 
 /// The record that a member publishes about itself, with this failover priority.
-pub fn member(name: &str, priority: u32) -> Member {
+pub(crate) fn member(name: &str, priority: u32) -> Member {
     Member { name: name.into(), copy: data_dir_id(name), priority, sync_priority: 1 }
 }
 
 /// A member's WAL seal: its statement that it receives no more WAL of `epoch`.
-pub fn wal_seal(name: &str, epoch: u32, position: Position) -> WalSeal {
+pub(crate) fn wal_seal(name: &str, epoch: u32, position: Position) -> WalSeal {
     WalSeal { member: name.into(), epoch: Epoch(epoch), held: true, position, copy: data_dir_id(name) }
 }
 
 /// The history record of `epoch`. `fork` is `None` until the epoch's timeline switch point is known.
-pub fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRecord {
+pub(crate) fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRecord {
     EpochRecord {
         epoch: Epoch(epoch),
         holder: holder.into(),
@@ -146,7 +146,7 @@ pub fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRe
 
 /// A store in which `a` leads `epoch`, all timeline switch points are recorded, and `b` and `c` are
 /// electable.
-pub fn store_led_by_a(epoch: u32) -> View {
+pub(crate) fn store_led_by_a(epoch: u32) -> View {
     let mut view = View::default();
     let (by, system) = ("a".into(), Some(SYSTEM));
     write(&mut view, [Record::Initialize(Initialize { by, boot: Incarnation(1), system, foreign: false })]);
@@ -163,7 +163,7 @@ pub fn store_led_by_a(epoch: u32) -> View {
 }
 
 /// Writes records into a store, at its next revision.
-pub fn write(store: &mut View, records: impl IntoIterator<Item = Record>) -> Revision {
+pub(crate) fn write(store: &mut View, records: impl IntoIterator<Item = Record>) -> Revision {
     let revision = Revision(store.as_of.0 + 1);
     for record in records {
         store.put(record, revision);
@@ -173,7 +173,7 @@ pub fn write(store: &mut View, records: impl IntoIterator<Item = Record>) -> Rev
 
 /// A store request that has not been answered yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub id: OpId,
     pub sent: Time,
     pub until: Time,
@@ -181,13 +181,13 @@ pub struct PendingRequest {
 }
 
 impl PendingRequest {
-    pub fn txn(&self) -> &Txn {
+    pub(crate) fn txn(&self) -> &Txn {
         let Request::Transact(txn) = &self.request else { panic!("expected a transaction, found a read") };
         txn
     }
 
     /// The records that the transaction writes, with heartbeat nonces zeroed so that they can be compared.
-    pub fn put(&self) -> Vec<Record> {
+    pub(crate) fn put(&self) -> Vec<Record> {
         let mut put = self.txn().put.clone();
         put.iter_mut().for_each(|record| {
             if let Record::Heartbeat(heartbeat) = record {
@@ -198,7 +198,7 @@ impl PendingRequest {
     }
 
     /// The lease record that the transaction writes.
-    pub fn lease_record(&self) -> &LeaseRecord {
+    pub(crate) fn lease_record(&self) -> &LeaseRecord {
         let lease_record = self.txn().put.iter().find_map(|record| match record {
             Record::Lease(lease_record) => Some(lease_record),
             _ => None,
@@ -209,14 +209,14 @@ impl PendingRequest {
 
 /// A PostgreSQL operation that has not completed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingOperation {
+pub(crate) struct PendingOperation {
     pub id: OpId,
     pub operation: Operation,
 }
 
 /// A node and its simulated environment.
 #[derive(Clone)]
-pub struct Host {
+pub(crate) struct Host {
     pub node: Node,
     pub now: Time,
     /// The current contents of the store.
@@ -245,7 +245,7 @@ pub struct Host {
 
 impl Host {
     /// A host whose node has received no input yet.
-    pub fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
+    pub(crate) fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         Host {
             full: false,
             recovered_to: None,
@@ -266,13 +266,13 @@ impl Host {
     }
 
     /// A host without data, in a cluster that has not been bootstrapped.
-    pub fn empty(name: &str) -> Host {
+    pub(crate) fn empty(name: &str) -> Host {
         Host::new(config(name), PersistentState::default(), View::default(), Instance::Absent)
     }
 
     /// Member `a` just after its agent started: PostgreSQL is stopped, and the store still names `a` as the
     /// leader of epoch 1.
-    pub fn last_leader(config: Config) -> Host {
+    pub(crate) fn last_leader(config: Config) -> Host {
         let mut host = Host::new(config, persistent_state("a", &[1]), store_led_by_a(1), stopped(at(1, 100)));
         host.input(Input::Guard(Guard::Idle));
         host
@@ -280,7 +280,7 @@ impl Host {
 
     /// Member `a`, elected for epoch 2 by a claim sent 200 ms ago. Its guard has not acknowledged the kill
     /// deadline yet.
-    pub fn elected() -> Host {
+    pub(crate) fn elected() -> Host {
         let mut host = Host::last_leader(config("a"));
         host.settle_until("claiming");
         let claim = host.take_claim();
@@ -292,12 +292,12 @@ impl Host {
     }
 
     /// Member `a` as the primary of epoch 2, promoted at position 1/100. It has just sent a heartbeat.
-    pub fn primary() -> Host {
+    pub(crate) fn primary() -> Host {
         Host::primary_with(config("a"))
     }
 
     /// Like [`Host::primary`], with the given configuration.
-    pub fn primary_with(config: Config) -> Host {
+    pub(crate) fn primary_with(config: Config) -> Host {
         let mut host = Host::last_leader(config);
         host.settle();
         assert_eq!(host.role(), "primary");
@@ -307,7 +307,7 @@ impl Host {
     }
 
     /// A primary with these streaming standbys and their WAL positions.
-    pub fn primary_of(followers: &[(&str, u64)]) -> Host {
+    pub(crate) fn primary_of(followers: &[(&str, u64)]) -> Host {
         let mut host = Host::primary();
         host.observe(writable(at(2, 200), followers));
         host.settle();
@@ -315,12 +315,12 @@ impl Host {
     }
 
     /// Member `b` as a standby that streams from `a`, the primary of epoch 2.
-    pub fn standby() -> Host {
+    pub(crate) fn standby() -> Host {
         Host::standby_with(config("b"))
     }
 
     /// Like [`Host::standby`], with the given configuration.
-    pub fn standby_with(config: Config) -> Host {
+    pub(crate) fn standby_with(config: Config) -> Host {
         let mut host =
             Host::new(config, persistent_state("b", &[1, 2]), store_led_by_a(2), stopped(at(2, 200)));
         host.start();
@@ -331,7 +331,7 @@ impl Host {
 
     /// A host whose node has probed PostgreSQL and read the store once. The resulting effects are still
     /// pending.
-    pub fn started(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
+    pub(crate) fn started(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         let mut host = Host::new(config, saved, store, postgres);
         host.input(Input::Guard(Guard::Idle));
         host.complete_startup();
@@ -339,7 +339,7 @@ impl Host {
     }
 
     /// Completes the node's initial probe of PostgreSQL and read of the store.
-    pub fn complete_startup(&mut self) {
+    pub(crate) fn complete_startup(&mut self) {
         let (probe, read) = (self.take_operation(), self.take_read());
         assert_eq!(probe.operation.op, Op::Probe);
         self.complete(&probe);
@@ -347,13 +347,13 @@ impl Host {
     }
 
     /// Reports an idle guard and lets all resulting effects succeed.
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         self.input(Input::Guard(Guard::Idle));
         self.settle();
     }
 
     /// Passes an input to the node, answers its inquiries if the host does that, and queues the resulting effects.
-    pub fn input(&mut self, input: Input) -> Vec<Output> {
+    pub(crate) fn input(&mut self, input: Input) -> Vec<Output> {
         let mut effects = self.effects(input);
         while let Some(answer) = self.automatic_answer() {
             effects.extend(self.effects(answer));
@@ -377,7 +377,7 @@ impl Host {
     }
 
     /// Fails the open inquiries.
-    pub fn refuse_inquiries(&mut self) {
+    pub(crate) fn refuse_inquiries(&mut self) {
         let open: Vec<OpId> = self.node.inquiries().map(|inquiry| inquiry.id).collect();
         for id in open {
             self.step(Input::Answer(id, Answer::Unknown));
@@ -385,14 +385,20 @@ impl Host {
     }
 
     /// Leaves all inquiries to the test.
-    pub fn answering_by_hand(mut self) -> Host {
+    pub(crate) fn answering_by_hand(mut self) -> Host {
         self.answers_inquiries = false;
         self
     }
 
     /// Delivers the answer to a question as if the node had asked it at `asked`, so that a test can choose any delay. `purpose` is the
     /// serialized reason of the inquiry.
-    pub fn answer_as_if_asked(&mut self, purpose: &str, question: Question, asked: Time, answer: Answer) {
+    pub(crate) fn answer_as_if_asked(
+        &mut self,
+        purpose: &str,
+        question: Question,
+        asked: Time,
+        answer: Answer,
+    ) {
         let inquiry = Inquiry { id: OpId(u32::MAX), question, asked, timeout: secs(3_600) };
         let mut state = serde_json::to_value(&self.node).expect("a node is serializable");
         let open = &mut state["inquiries"];
@@ -406,37 +412,37 @@ impl Host {
     }
 
     /// Delivers the result of a probe of the leader of `epoch` that began at `asked`.
-    pub fn deliver_probe(&mut self, epoch: Epoch, asked: Time, answered: bool) {
+    pub(crate) fn deliver_probe(&mut self, epoch: Epoch, asked: Time, answered: bool) {
         let question = Question::Liveness("a".into(), epoch);
         self.answer_as_if_asked("EarlyFailover", question, asked, Answer::Liveness(answered));
     }
 
     /// Delivers a grant for a whole `ttl` that the leader of `epoch` requested at `asked`.
-    pub fn deliver_grant_in(&mut self, epoch: Epoch, member: &str, asked: Time) {
+    pub(crate) fn deliver_grant_in(&mut self, epoch: Epoch, member: &str, asked: Time) {
         let ttl = self.node.config().ttl;
         let question = Question::Grant { member: member.into(), epoch, nonce: Nonce(0), ttl, end: Lsn(0) };
         self.answer_as_if_asked("Failsafe", question, asked, Answer::Granted);
     }
 
     /// Delivers a grant that the leader of epoch 2 requested at `asked`.
-    pub fn deliver_grant(&mut self, member: &str, asked: Time) {
+    pub(crate) fn deliver_grant(&mut self, member: &str, asked: Time) {
         self.deliver_grant_in(Epoch(2), member, asked);
     }
 
     /// The questions that would be open if the node were next woken at `time`.
-    pub fn questions_at(&self, time: Time) -> Vec<Question> {
+    pub(crate) fn questions_at(&self, time: Time) -> Vec<Question> {
         let mut node = self.node.clone();
         let _ = node.step(time, Input::Wake);
         node.inquiries().map(|inquiry| inquiry.question.clone()).collect()
     }
 
     /// The members that would be asked if the node were next woken at `time`.
-    pub fn asked_at(&self, time: Time) -> Vec<String> {
+    pub(crate) fn asked_at(&self, time: Time) -> Vec<String> {
         self.questions_at(time).iter().filter_map(Question::peer).map(Name::to_string).collect()
     }
 
     /// Passes an input to the node, and returns its effects without queueing them.
-    pub fn effects(&mut self, input: Input) -> Vec<Output> {
+    pub(crate) fn effects(&mut self, input: Input) -> Vec<Output> {
         self.node
             .step(self.now, input)
             .into_iter()
@@ -445,13 +451,13 @@ impl Host {
     }
 
     /// Changes the configuration of the running node and queues the resulting effects.
-    pub fn reconfigure(&mut self, config: Config) -> Vec<Output> {
+    pub(crate) fn reconfigure(&mut self, config: Config) -> Vec<Output> {
         let effects = self.effects(Input::Configure(config.into(), None));
         self.queue(effects)
     }
 
     /// Passes an input to the node without answering its inquiries, queues its effects and returns its events.
-    pub fn step(&mut self, input: Input) -> Vec<Event> {
+    pub(crate) fn step(&mut self, input: Input) -> Vec<Event> {
         let known = self.events.len();
         let effects = self.effects(input);
         self.queue(effects);
@@ -459,12 +465,12 @@ impl Host {
     }
 
     /// Answers the oldest open inquiry.
-    pub fn answer(&mut self, answer: Answer) -> Vec<Event> {
+    pub(crate) fn answer(&mut self, answer: Answer) -> Vec<Event> {
         let id = self.node.inquiries().next().expect("an open inquiry").id;
         self.step(Input::Answer(id, answer))
     }
 
-    pub fn with_options(mut self, change: fn(&mut Options)) -> Host {
+    pub(crate) fn with_options(mut self, change: fn(&mut Options)) -> Host {
         let mut options = self.node.options().clone();
         change(&mut options);
         self.node = self.node.with_options(options);
@@ -488,23 +494,23 @@ impl Host {
         effects
     }
 
-    pub fn advance(&mut self, span: Span) {
+    pub(crate) fn advance(&mut self, span: Span) {
         self.now = self.now + span;
     }
 
-    pub fn wake_at(&mut self, time: Time) -> Vec<Output> {
+    pub(crate) fn wake_at(&mut self, time: Time) -> Vec<Output> {
         assert!(time >= self.now, "time must not go backwards");
         self.now = time;
         self.input(Input::Wake)
     }
 
     /// Advances past the 100 ms retry delay that follows a failure, and wakes the node.
-    pub fn pass_retry_delay(&mut self) {
+    pub(crate) fn pass_retry_delay(&mut self) {
         self.wake_at(self.now + ms(100));
     }
 
     /// Wakes the node at each of its deadlines, up to and including the next one for `timer`.
-    pub fn wake_for(&mut self, timer: Timer) -> Vec<Output> {
+    pub(crate) fn wake_for(&mut self, timer: Timer) -> Vec<Output> {
         for _ in 0..1_000 {
             let (time, why) =
                 self.node.deadline(self.now).unwrap_or_else(|| panic!("no {timer:?} timer is pending"));
@@ -517,24 +523,24 @@ impl Host {
     }
 
     /// The time at which [`Host::wake_for`] would end.
-    pub fn next_wake_for(&self, timer: Timer) -> Time {
+    pub(crate) fn next_wake_for(&self, timer: Timer) -> Time {
         let mut copy = self.clone();
         copy.wake_for(timer);
         copy.now
     }
 
     /// Removes and returns the pending heartbeat request.
-    pub fn take_heartbeat(&mut self) -> PendingRequest {
+    pub(crate) fn take_heartbeat(&mut self) -> PendingRequest {
         self.take("heartbeat", |txn| matches!(txn.put[0], Record::Heartbeat(_)))
     }
 
     /// Removes and returns the pending request that claims the lease.
-    pub fn take_claim(&mut self) -> PendingRequest {
+    pub(crate) fn take_claim(&mut self) -> PendingRequest {
         self.take("claim", |txn| matches!(txn.put[0], Record::Lease(_)))
     }
 
     /// Removes and returns the pending write that is neither a heartbeat nor a claim.
-    pub fn take_write(&mut self) -> PendingRequest {
+    pub(crate) fn take_write(&mut self) -> PendingRequest {
         self.take("write", |txn| !matches!(txn.put[0], Record::Lease(_) | Record::Heartbeat(_)))
     }
 
@@ -547,20 +553,20 @@ impl Host {
     }
 
     /// Removes and returns the pending read.
-    pub fn take_read(&mut self) -> PendingRequest {
+    pub(crate) fn take_read(&mut self) -> PendingRequest {
         let found = self.requests.iter().position(|pending| pending.request == Request::Read);
         self.requests.remove(found.unwrap_or_else(|| panic!("no read in {:?}", self.requests)))
     }
 
     /// Applies a transaction without responding. Returns its revision, or `None` if a comparison fails.
-    pub fn apply(&mut self, pending: &PendingRequest) -> Option<Revision> {
+    pub(crate) fn apply(&mut self, pending: &PendingRequest) -> Option<Revision> {
         let txn = pending.txn();
         let holds = txn.compare.iter().all(|(key, revision)| self.store.revision(key) == *revision);
         holds.then(|| write(&mut self.store, txn.put.clone()))
     }
 
     /// Executes a request and delivers the store's response.
-    pub fn respond(&mut self, pending: &PendingRequest) -> Vec<Output> {
+    pub(crate) fn respond(&mut self, pending: &PendingRequest) -> Vec<Output> {
         let response = match &pending.request {
             Request::Read => Response::Read(Some(self.store.clone())),
             Request::Transact(_) => Response::Transact(match self.apply(pending) {
@@ -572,7 +578,7 @@ impl Host {
     }
 
     /// Reports that a request timed out, so its outcome is unknown.
-    pub fn time_out(&mut self, pending: &PendingRequest) -> Vec<Output> {
+    pub(crate) fn time_out(&mut self, pending: &PendingRequest) -> Vec<Output> {
         let response = match pending.request {
             Request::Read => Response::Read(None),
             Request::Transact(_) => Response::Transact(TxnResult::Unknown),
@@ -581,31 +587,31 @@ impl Host {
     }
 
     /// Writes records as another member, without a watch event.
-    pub fn write_unwatched(&mut self, records: impl IntoIterator<Item = Record>) -> Revision {
+    pub(crate) fn write_unwatched(&mut self, records: impl IntoIterator<Item = Record>) -> Revision {
         write(&mut self.store, records)
     }
 
     /// Writes records as another member and delivers the watch event.
-    pub fn write_watched(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Output> {
+    pub(crate) fn write_watched(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Output> {
         let records: Vec<_> = records.into_iter().collect();
         let revision = self.write_unwatched(records.clone());
         self.input(Input::Watch(WatchEvent::Changed(revision, records)))
     }
 
     /// Sets the state of PostgreSQL and reports it to the node.
-    pub fn observe(&mut self, instance: Instance) -> Vec<Output> {
+    pub(crate) fn observe(&mut self, instance: Instance) -> Vec<Output> {
         self.postgres = instance.clone();
         let found = Observation { instance, saved: Some(self.durable.clone()), full: self.full };
         self.input(Input::Instance(found))
     }
 
     /// Removes and returns the operation in flight.
-    pub fn take_operation(&mut self) -> PendingOperation {
+    pub(crate) fn take_operation(&mut self) -> PendingOperation {
         self.in_flight.take().expect("an operation in flight")
     }
 
     /// Shuts down a primary's agent, completes the checkpoint and returns the pending stop operation.
-    pub fn shut_down(&mut self) -> PendingOperation {
+    pub(crate) fn shut_down(&mut self) -> PendingOperation {
         self.command(Command::Shutdown);
         let checkpoint = self.take_operation();
         self.complete(&checkpoint);
@@ -613,18 +619,18 @@ impl Host {
     }
 
     /// The kind of the operation in flight, if there is one.
-    pub fn op(&self) -> Option<&Op> {
+    pub(crate) fn op(&self) -> Option<&Op> {
         self.in_flight.as_ref().map(|in_flight| &in_flight.operation.op)
     }
 
     /// Performs an operation and reports success.
-    pub fn complete(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
+    pub(crate) fn complete(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
         self.perform(in_flight);
         self.report_result(in_flight, None)
     }
 
     /// Performs an operation but reports a timeout.
-    pub fn complete_but_time_out(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
+    pub(crate) fn complete_but_time_out(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
         self.perform(in_flight);
         self.report_result(in_flight, Some(Failure::TimedOut))
     }
@@ -639,7 +645,7 @@ impl Host {
     }
 
     /// Reports that an operation failed without any effect.
-    pub fn fail(&mut self, in_flight: &PendingOperation, why: Failure) -> Vec<Output> {
+    pub(crate) fn fail(&mut self, in_flight: &PendingOperation, why: Failure) -> Vec<Output> {
         self.report_result(in_flight, Some(why))
     }
 
@@ -656,19 +662,19 @@ impl Host {
     }
 
     /// Lets the guard acknowledge all pending kill deadlines.
-    pub fn acknowledge_arms(&mut self) {
+    pub(crate) fn acknowledge_arms(&mut self) {
         for (epoch, until) in std::mem::take(&mut self.pending_arms) {
             self.input(Input::Guard(Guard::Armed { epoch, until }));
         }
     }
 
     /// Lets all pending effects, and those that follow from them, succeed without advancing time.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.settle_until("no such role");
     }
 
     /// Like [`Host::settle`], but stops as soon as the node has this role.
-    pub fn settle_until(&mut self, role: &str) {
+    pub(crate) fn settle_until(&mut self, role: &str) {
         for _ in 0..100 {
             if self.role() == role {
                 return;
@@ -687,42 +693,42 @@ impl Host {
     }
 
     /// Sends an operator command with request ID 1.
-    pub fn command(&mut self, command: Command) -> Vec<Output> {
+    pub(crate) fn command(&mut self, command: Command) -> Vec<Output> {
         self.input(Input::Command(RequestId(1), command))
     }
 
     /// Requests a switchover, optionally to a named member.
-    pub fn switchover(&mut self, to: Option<&str>) -> Vec<Output> {
+    pub(crate) fn switchover(&mut self, to: Option<&str>) -> Vec<Output> {
         self.command(Command::Switchover { to: to.map(Name::from) })
     }
 
     /// Removes and returns the events emitted since the last call.
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
     /// Removes and returns the replies to commands since the last call.
-    pub fn take_replies(&mut self) -> Vec<(RequestId, Reply)> {
+    pub(crate) fn take_replies(&mut self) -> Vec<(RequestId, Reply)> {
         std::mem::take(&mut self.replies)
     }
 
-    pub fn role(&self) -> &'static str {
+    pub(crate) fn role(&self) -> &'static str {
         self.node.role().label()
     }
 
     /// The lease deadline. Panics if the node holds no lease.
-    pub fn lease_deadline(&self) -> Time {
+    pub(crate) fn lease_deadline(&self) -> Time {
         self.node.lease_deadline().expect("a lease")
     }
 
     /// The kill deadline: the lease deadline minus the kill budget of 500 ms.
-    pub fn kill_deadline(&self) -> Time {
+    pub(crate) fn kill_deadline(&self) -> Time {
         self.lease_deadline() - ms(500)
     }
 }
 
 /// The default configuration for tests: a `ttl` of 5 s and no health timeout.
-pub fn config(name: &str) -> Config {
+pub(crate) fn config(name: &str) -> Config {
     Config { health_age: Span::ZERO, ..Config::new(name.into(), secs(5)) }
 }
 

@@ -440,7 +440,7 @@ fn restarted_paused(mut config: primacy_core::Config, store: View, postgres: Ins
     a
 }
 
-pub fn paused_store() -> View {
+pub(crate) fn paused_store() -> View {
     let mut store = store_led_by_a(2);
     write(&mut store, [Record::Lease(infinite_lease())]);
     store

@@ -8,23 +8,23 @@ use primacy_core::store::{Key, Member, QuorumRecord, Record, WalSeal};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Output, Strict, Timer};
 
 /// The configuration of `a` with one synchronous standby.
-pub fn sync_config() -> Config {
+pub(crate) fn sync_config() -> Config {
     Config { acks: 1, ..config("a") }
 }
 
-pub fn sync_standbys(needed: usize, members: &[&str]) -> SyncStandbys {
+pub(crate) fn sync_standbys(needed: usize, members: &[&str]) -> SyncStandbys {
     SyncStandbys { members: members.iter().map(|name| (*name).into()).collect(), needed }
 }
 
 /// The quorum record of leader `a` in epoch 2, in which `acks` of `members` must acknowledge each commit.
-pub fn sync_quorum(acks: usize, members: &[&str]) -> QuorumRecord {
+pub(crate) fn sync_quorum(acks: usize, members: &[&str]) -> QuorumRecord {
     let mut quorum_record = quorum_record(2, "a", members);
     quorum_record.quorum.acks = acks;
     quorum_record
 }
 
 /// A primary whose WAL ends at `end`, with these streaming standbys and `wanted` as its synchronous standbys.
-pub fn sync_primary(end: u64, followers: &[(&str, u64)], wanted: SyncStandbys) -> Instance {
+pub(crate) fn sync_primary(end: u64, followers: &[(&str, u64)], wanted: SyncStandbys) -> Instance {
     let mut instance = writable(at(2, end), followers);
     if let Instance::Primary { acks, .. } = &mut instance {
         *acks = wanted;
@@ -33,7 +33,7 @@ pub fn sync_primary(end: u64, followers: &[(&str, u64)], wanted: SyncStandbys) -
 }
 
 /// Member `a`, promoted for epoch 2 at byte 100 but not yet activated.
-pub fn promoted(config: Config) -> Host {
+pub(crate) fn promoted(config: Config) -> Host {
     let mut a = Host::last_leader(config);
     a.settle();
     assert_eq!(a.role(), "promoting");
@@ -50,13 +50,13 @@ fn active_primary() -> Host {
 }
 
 /// A restarted agent of leader `a` that finds this quorum record and this PostgreSQL.
-pub fn restarted_leader(config: Config, quorum_record: QuorumRecord, instance: Instance) -> Host {
+pub(crate) fn restarted_leader(config: Config, quorum_record: QuorumRecord, instance: Instance) -> Host {
     let mut store = store_led_by_a(2);
     write(&mut store, [Record::Quorum(quorum_record)]);
     Host::started(config, persistent_state("a", &[1, 2]), store, instance)
 }
 
-pub fn stored_quorum(host: &Host) -> QuorumRecord {
+pub(crate) fn stored_quorum(host: &Host) -> QuorumRecord {
     QuorumRecord::clone(&host.store.quorum_record.as_ref().expect("a quorum record").value)
 }
 
@@ -508,7 +508,7 @@ fn restarted_agent_never_empties_quorum() {
 }
 
 /// Lets all effects succeed, advancing time whenever the node is idle, until `done` returns true.
-pub fn run_until(a: &mut Host, done: impl Fn(&Host) -> bool) {
+pub(crate) fn run_until(a: &mut Host, done: impl Fn(&Host) -> bool) {
     for _ in 0..300 {
         a.acknowledge_arms();
         if done(a) {

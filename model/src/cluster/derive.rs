@@ -10,7 +10,7 @@ use primacy_sim::world::enumerate::Bounds;
 use primacy_sim::world::event::{Event, Fault, HostId, name};
 
 /// The worlds of this cluster. Their names and settings live until the process exits, like those of the built-in worlds.
-pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
+pub(crate) fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
     let base = WorldSpec {
         checks_liveness: settings::liveness_obstacle(cluster).is_none(),
         hosts: cluster.members.len(),
@@ -59,7 +59,7 @@ pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
 }
 
 /// The names of the outages that this world stands for, beginning with its own.
-pub fn outage_names(cluster: &Cluster, world: &WorldSpec) -> Vec<String> {
+pub(crate) fn outage_names(cluster: &Cluster, world: &WorldSpec) -> Vec<String> {
     let same = outages(cluster).into_iter().filter(|(_, outage)| outage.faults == world.outage);
     let names: Vec<_> = same.map(|(name, _)| name).collect();
     if names.iter().any(|name| name == world.name) { names } else { vec![world.name.to_owned()] }
@@ -101,10 +101,10 @@ const SWITCHOVER: Goal = Goal {
     is_reached: |step| step.before.spent.commits > 0 && matches!(step.event, Event::Operate(..)),
 };
 
-pub const FAILOVER: Goal =
+pub(crate) const FAILOVER: Goal =
     Goal { name: "a new primary accepts writes", is_reached: |step| new_primary(step.after).is_some() };
 
-pub const LOSS: Goal = Goal {
+pub(crate) const LOSS: Goal = Goal {
     name: "the new primary lacks an acknowledged commit",
     is_reached: |step| {
         let data = new_primary(step.after)
@@ -114,7 +114,7 @@ pub const LOSS: Goal = Goal {
     },
 };
 
-pub const NO_COPY: Goal = Goal {
+pub(crate) const NO_COPY: Goal = Goal {
     name: "an acknowledged commit is on no remaining host",
     is_reached: |step| {
         let remaining =

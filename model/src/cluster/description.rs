@@ -20,7 +20,7 @@ const NOT_MODELLED: [&str; 6] = [
 
 /// A cluster as the model checker sees it.
 #[derive(Clone, Serialize)]
-pub struct Description {
+pub(crate) struct Description {
     members: Vec<Member>,
     etcd_voters: Vec<SiteVoters>,
     synchronous_mode: &'static str,
@@ -63,7 +63,7 @@ struct Time {
 
 impl Description {
     /// Describes the worlds that [`worlds`](super::worlds) derives from this cluster.
-    pub fn of(cluster: &Cluster) -> Description {
+    pub(crate) fn of(cluster: &Cluster) -> Description {
         let members = (0..).zip(&cluster.members).map(|(host, member)| Member {
             name: member.name().to_owned(),
             host: name(host),

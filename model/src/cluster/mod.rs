@@ -8,5 +8,5 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use derive::{FAILOVER, LOSS, NO_COPY, outage_names, worlds};
-pub use description::Description;
+pub(crate) use derive::{FAILOVER, LOSS, NO_COPY, outage_names, worlds};
+pub(crate) use description::Description;

@@ -12,7 +12,7 @@ use primacy_sim::predict::{self, Fault, Intervention};
 const RUNS: u64 = 20;
 
 /// Whether the worlds of this cluster have the situation that the invariant is about.
-pub fn applies(invariant: &Invariant, cluster: &Cluster) -> bool {
+pub(crate) fn applies(invariant: &Invariant, cluster: &Cluster) -> bool {
     match invariant.id {
         "I4" | "I5" => {
             cluster.members[cluster.primary].config.acks > 0
@@ -28,7 +28,7 @@ pub fn applies(invariant: &Invariant, cluster: &Cluster) -> bool {
 }
 
 /// The rows of the outages that this world stands for.
-pub fn outages(
+pub(crate) fn outages(
     cluster: &Cluster,
     spec: &WorldSpec,
     world: &WorldReport,

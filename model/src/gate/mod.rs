@@ -5,4 +5,4 @@ mod judge;
 #[cfg(test)]
 mod tests;
 
-pub use judge::{applies, outages};
+pub(crate) use judge::{applies, outages};

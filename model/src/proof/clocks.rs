@@ -15,12 +15,12 @@ const CONDITIONS: [(&str, &str); 5] = [
     ("kill-within-budget", "(<= ran (+ deadline budget))"),
 ];
 
-pub fn lemma() -> Query {
+pub(super) fn lemma() -> Query {
     let negation = "(not (<= (* true_run (+ 1 rho)) ttl (* true_wait (+ 1 rho))))";
     Query::theorem("lemma/clocks".into(), vec![script("", negation)])
 }
 
-pub fn counterexamples() -> [Query; 5] {
+pub(super) fn counterexamples() -> [Query; 5] {
     CONDITIONS.map(|(dropped, _)| Query {
         name: format!("without/{dropped}"),
         scripts: vec![script(dropped, "(and (= rho 0.001) (> true_run true_wait))")],

@@ -11,7 +11,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Run only the queries whose names contain one of these words, and print the examples that they find.
     names: Vec<String>,
     #[command(flatten)]
@@ -22,14 +22,14 @@ pub struct Options {
 }
 
 /// The selected queries, and a solver that runs.
-pub struct Proof {
+pub(crate) struct Proof {
     options: Options,
     version: String,
     queries: Vec<Query>,
 }
 
 impl Proof {
-    pub fn new(options: Options) -> Result<Proof> {
+    pub(crate) fn new(options: Options) -> Result<Proof> {
         Proof::of(&source::text(), options)
     }
 
@@ -55,7 +55,7 @@ impl Proof {
         Ok(Proof { version: options.solver.version()?, options, queries })
     }
 
-    pub fn run(&self, out: &mut impl Write) -> Result<Verdict> {
+    pub(crate) fn run(&self, out: &mut impl Write) -> Result<Verdict> {
         let (solver, is_whole) = (&self.options.solver, self.options.names.is_empty());
         writeln!(out, "{}, resource limit {}", self.version, solver.resource_limit)?;
         let (mut worst, mut passed) = (Verdict::Proved, 0);

@@ -10,13 +10,13 @@ type Terms = BTreeMap<String, String>;
 
 /// The members and WAL records that a query ranges over.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Domain {
+pub(super) enum Domain {
     Unbounded,
     Bounded,
 }
 
 /// A query under construction, and the state after the steps that it has so far.
-pub struct Encoder<'a> {
+pub(super) struct Encoder<'a> {
     source: &'a Source,
     domain: Domain,
     pub script: String,
@@ -28,7 +28,7 @@ pub struct Encoder<'a> {
 
 impl<'a> Encoder<'a> {
     /// Begins in the initial state.
-    pub fn new(source: &'a Source, domain: Domain) -> Encoder<'a> {
+    pub(super) fn new(source: &'a Source, domain: Domain) -> Encoder<'a> {
         let script = match domain {
             Domain::Bounded => include_str!("bounded.smt2"),
             Domain::Unbounded => concat!(
@@ -42,7 +42,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Continues from an arbitrary state.
-    pub fn forget_state(&mut self) -> Result<()> {
+    pub(super) fn forget_state(&mut self) -> Result<()> {
         for (name, sort) in &self.source.fields {
             let term = self.declare(name, sort)?;
             self.state.insert(name.clone(), term);
@@ -51,7 +51,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Applies a step with arbitrary arguments, and returns their symbols.
-    pub fn step(&mut self, step: &Method) -> Result<Vec<String>> {
+    pub(super) fn step(&mut self, step: &Method) -> Result<Vec<String>> {
         let arguments = step.parameters.iter().map(|(name, sort)| self.declare(name, sort));
         let arguments = arguments.collect::<Result<Vec<_>>>()?;
         self.execute(&step.body, bind(step, arguments.clone()), "true").context(step.name.clone())?;
@@ -59,12 +59,12 @@ impl<'a> Encoder<'a> {
     }
 
     /// The term for a Rust expression about the current state.
-    pub fn predicate(&mut self, expression: &str) -> Result<String> {
+    pub(super) fn predicate(&mut self, expression: &str) -> Result<String> {
         self.term(&syn::parse_str(expression)?, &Terms::new())
     }
 
     /// The terms that a method without parameters joins with `&&`.
-    pub fn clauses(&mut self, method: &str) -> Result<Vec<String>> {
+    pub(super) fn clauses(&mut self, method: &str) -> Result<Vec<String>> {
         let (mut scope, mut clauses) = (Terms::new(), Vec::new());
         let mut rest = self.result(&self.source.method(method)?.body, &mut scope)?;
         while let Expr::Binary(syn::ExprBinary { left, op: BinOp::And(_), right, .. }) = rest {
@@ -75,12 +75,12 @@ impl<'a> Encoder<'a> {
         Ok(clauses)
     }
 
-    pub fn assert(&mut self, term: &str) {
+    pub(super) fn assert(&mut self, term: &str) {
         self.script += &format!("(assert {term})\n");
     }
 
     /// Asserts the conditions whose names satisfy `is_kept`.
-    pub fn assert_conditions(&mut self, is_kept: impl Fn(&str) -> bool) {
+    pub(super) fn assert_conditions(&mut self, is_kept: impl Fn(&str) -> bool) {
         for (_, term) in std::mem::take(&mut self.conditions).iter().filter(|(name, _)| is_kept(name)) {
             self.assert(term);
         }

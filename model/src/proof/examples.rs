@@ -135,7 +135,7 @@ const DURABILITY: &[(&str, &str)] = &[
     ("wal-kept-by-storage", "LEAD set_quorum write acknowledge write"),
 ];
 
-pub fn queries(source: &Source) -> Result<Vec<Query>> {
+pub(super) fn queries(source: &Source) -> Result<Vec<Query>> {
     ensure_complete(source)?;
     let mut queries = Vec::new();
     for (name, steps, goal) in FAILOVERS {

@@ -10,7 +10,7 @@ use primacy_sim::spec::is_about_wal;
 const INVARIANTS: [(&str, &[&str]); 2] = [("lease", &["one_writer", "fencing"]), ("wal", &["durability"])];
 
 /// The proof from the conditions that satisfy `is_kept`.
-pub fn queries(source: &Source, is_kept: &dyn Fn(&str) -> bool) -> Result<Vec<Query>> {
+pub(super) fn queries(source: &Source, is_kept: &dyn Fn(&str) -> bool) -> Result<Vec<Query>> {
     let (mut queries, mut known) = (vec![counting()], Vec::new());
     for (name, properties) in INVARIANTS {
         let invariant = format!("{name}_invariant");

@@ -11,4 +11,4 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Options, Proof};
+pub(crate) use command::{Options, Proof};

@@ -6,7 +6,7 @@ use crate::report::Verdict;
 use anyhow::{Context, Result, ensure};
 use primacy_sim::spec;
 
-pub struct Query {
+pub(super) struct Query {
     pub name: String,
     /// A theorem has one script for each clause of its conclusion, because the solver is far more reliable on single clauses.
     pub scripts: Vec<String>,
@@ -15,7 +15,7 @@ pub struct Query {
     pub expected: Expected,
 }
 
-pub enum Expected {
+pub(super) enum Expected {
     /// Each script asserts the negation of a theorem.
     NoSolution,
     Values,
@@ -23,7 +23,7 @@ pub enum Expected {
 }
 
 /// Steps from the initial state, whose arguments are the query's symbols.
-pub struct Execution {
+pub(super) struct Execution {
     /// The name and the parameters of each step.
     pub steps: Vec<(String, Vec<(String, Sort)>)>,
     /// For a counterexample, the dropped condition and the violated property.
@@ -31,14 +31,14 @@ pub struct Execution {
 }
 
 /// The verdict on a query, a summary, and the lines that describe its solution.
-pub struct Finding(pub Verdict, pub String, pub Vec<String>);
+pub(super) struct Finding(pub Verdict, pub String, pub Vec<String>);
 
 impl Query {
-    pub fn theorem(name: String, scripts: Vec<String>) -> Query {
+    pub(super) fn theorem(name: String, scripts: Vec<String>) -> Query {
         Query { name, scripts, symbols: Vec::new(), expected: Expected::NoSolution }
     }
 
-    pub fn run(&self, solver: &Solver) -> Finding {
+    pub(super) fn run(&self, solver: &Solver) -> Finding {
         let mut finding = Finding(Verdict::Failed, "FAILED: the query is empty".into(), Vec::new());
         for (clause, script) in (1..).zip(&self.scripts) {
             finding = solver

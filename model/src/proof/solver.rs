@@ -10,7 +10,7 @@ const OPTIONS: &str = "(set-option :smt.random_seed 1)\n(set-option :sat.random_
 
 /// The solver and its limit. The seed is fixed and there is no time limit, so the result does not depend on the machine's load.
 #[derive(clap::Args)]
-pub struct Solver {
+pub(super) struct Solver {
     /// The Z3 program.
     #[arg(long = "solver", value_name = "PROGRAM", default_value = "z3")]
     pub program: PathBuf,
@@ -20,7 +20,7 @@ pub struct Solver {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(super) enum Answer {
     Unsatisfiable,
     /// With the values of the requested symbols.
     Satisfiable(Vec<String>),
@@ -28,7 +28,7 @@ pub enum Answer {
 }
 
 impl Solver {
-    pub fn version(&self) -> Result<String> {
+    pub(super) fn version(&self) -> Result<String> {
         let remedy = || {
             let program = self.program.display();
             format!("cannot run {program}; install the package z3, or name the Z3 program with --solver")
@@ -39,7 +39,7 @@ impl Solver {
     }
 
     /// The complete input for a query.
-    pub fn input(&self, script: &str, symbols: &[String]) -> String {
+    pub(super) fn input(&self, script: &str, symbols: &[String]) -> String {
         let values =
             Vec::from_iter(symbols.iter().map(|it| format!("(eval {it} :completion true)\n"))).concat();
         let limit = self.resource_limit;
@@ -47,7 +47,7 @@ impl Solver {
     }
 
     /// Some versions of Z3 exhaust the limit on deeply nested instances of quantifiers, so a second attempt postpones those.
-    pub fn solve(&self, input: &str) -> Result<Answer> {
+    pub(super) fn solve(&self, input: &str) -> Result<Answer> {
         match self.attempt(input, &[])? {
             Answer::Unknown => self.attempt(input, &["smt.qi.eager_threshold=3"]),
             answer => Ok(answer),

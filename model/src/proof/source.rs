@@ -6,7 +6,7 @@ use syn::{FnArg, ImplItem, ImplItemFn, Item, Pat, Type, Visibility};
 
 /// The type of a field or a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sort {
+pub(super) enum Sort {
     Bool,
     Natural,
     Member,
@@ -34,7 +34,7 @@ impl Sort {
     }
 
     /// The term for Rust's `Default`.
-    pub fn default_term(&self) -> String {
+    pub(super) fn default_term(&self) -> String {
         match self {
             Sort::Bool => "false".into(),
             Sort::Natural => "0".into(),
@@ -55,7 +55,7 @@ impl fmt::Display for Sort {
     }
 }
 
-pub struct Method {
+pub(super) struct Method {
     pub name: String,
     pub parameters: Vec<(String, Sort)>,
     pub body: syn::Block,
@@ -78,7 +78,7 @@ impl Method {
 }
 
 /// The name that a pattern binds.
-pub fn variable(pattern: &Pat) -> Result<String> {
+pub(super) fn variable(pattern: &Pat) -> Result<String> {
     match pattern {
         Pat::Ident(name) if name.mutability.is_none() && name.subpat.is_none() => Ok(name.ident.to_string()),
         _ => bail!("unsupported pattern; bind one immutable variable"),
@@ -86,13 +86,13 @@ pub fn variable(pattern: &Pat) -> Result<String> {
 }
 
 #[derive(Default)]
-pub struct Source {
+pub(super) struct Source {
     pub fields: Vec<(String, Sort)>,
     methods: Vec<Method>,
 }
 
 impl Source {
-    pub fn parse(text: &str) -> Result<Source> {
+    pub(super) fn parse(text: &str) -> Result<Source> {
         let mut source = Source::default();
         for item in syn::parse_file(text)?.items {
             match item {
@@ -117,17 +117,17 @@ impl Source {
         Ok(source)
     }
 
-    pub fn method(&self, name: &str) -> Result<&Method> {
+    pub(super) fn method(&self, name: &str) -> Result<&Method> {
         let found = self.methods.iter().find(|method| method.name == name);
         found.with_context(|| format!("the model has no method {name}"))
     }
 
-    pub fn steps(&self) -> impl Iterator<Item = &Method> {
+    pub(super) fn steps(&self) -> impl Iterator<Item = &Method> {
         self.methods.iter().filter(|method| method.is_step)
     }
 }
 
 /// The model that the simulator executes, as one file.
-pub fn text() -> String {
+pub(super) fn text() -> String {
     primacy_sim::spec::SOURCES.concat().replace("//!", "//")
 }

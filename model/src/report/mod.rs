@@ -6,7 +6,7 @@ mod text;
 mod verdict;
 mod world;
 
-pub use outage::{Answer, Finding, OutageReport, Requirement};
-pub use summary::{InvariantName, Report};
-pub use verdict::Verdict;
-pub use world::WorldReport;
+pub(crate) use outage::{Answer, Finding, OutageReport, Requirement};
+pub(crate) use summary::{InvariantName, Report};
+pub(crate) use verdict::Verdict;
+pub(crate) use world::WorldReport;

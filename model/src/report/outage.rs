@@ -6,7 +6,7 @@ use serde::Serialize;
 /// A property that `--require` demands of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Requirement {
+pub(crate) enum Requirement {
     /// No outage loses an acknowledged commit.
     NoLoss,
     /// A lost primary is replaced, writes resume without an operator, and no host or site takes etcd's quorum with it.
@@ -16,7 +16,7 @@ pub enum Requirement {
 /// Whether an outage can lead to a failover, or to the loss of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub(crate) enum Answer {
     Possible,
     Impossible,
     /// The outage does not remove the primary.
@@ -27,7 +27,7 @@ pub enum Answer {
 
 /// One row of the table of outages.
 #[derive(Serialize)]
-pub struct OutageReport {
+pub(crate) struct OutageReport {
     pub name: String,
     /// Outages with the same faults share a world.
     pub world: &'static str,
@@ -38,7 +38,7 @@ pub struct OutageReport {
 
 /// Whether one outage meets one requirement.
 #[derive(Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     pub name: Requirement,
     pub result: Verdict,
     /// The cause and the remedy, unless the requirement is met.
@@ -47,7 +47,7 @@ pub struct Finding {
 
 impl Requirement {
     /// The name on the command line.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Requirement::NoLoss => "no-loss",
             Requirement::Failover => "failover",

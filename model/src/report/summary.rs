@@ -10,7 +10,7 @@ use serde::Serialize;
 
 /// The results of all worlds.
 #[derive(Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub result: Verdict,
     pub checker: Checker,
     pub threads: usize,
@@ -31,14 +31,14 @@ pub struct Report {
 }
 
 #[derive(Serialize)]
-pub struct InvariantName {
+pub(crate) struct InvariantName {
     pub id: &'static str,
     pub name: &'static str,
 }
 
 impl Report {
     /// The verdict that follows from the other fields.
-    pub fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         let skipped = (!self.skipped.is_empty()).then_some(Verdict::Partial);
         let uncovered = self.coverage_failure().map(|_| Verdict::Failed);
         let verdicts = self.worlds.iter().map(|world| world.result).chain(skipped).chain(uncovered);
@@ -46,7 +46,7 @@ impl Report {
     }
 
     /// The results as test cases. An incomplete world is a failure.
-    pub fn cases(&self) -> Vec<Case> {
+    pub(crate) fn cases(&self) -> Vec<Case> {
         let worlds = self.worlds.iter().map(|world| Case {
             name: world.name.to_owned(),
             seconds: Some(world.seconds),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The result of one world.
 #[derive(Serialize)]
-pub struct WorldReport {
+pub(crate) struct WorldReport {
     pub name: &'static str,
     pub question: &'static str,
     pub bounds: &'static str,
@@ -30,7 +30,7 @@ pub struct WorldReport {
 
 /// Whether a goal or query of the world is reachable.
 #[derive(Serialize)]
-pub struct Reachability {
+pub(crate) struct Reachability {
     pub name: &'static str,
     /// Whether the world fails if it is not reachable.
     pub required: bool,
@@ -42,7 +42,7 @@ pub struct Reachability {
 
 /// The ends of the sampled states after all faults were repaired.
 #[derive(Default, Serialize)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     pub sampled: usize,
     pub healthy: usize,
     /// The most steps until the cluster was healthy.
@@ -53,7 +53,7 @@ pub struct Liveness {
 
 /// A counterexample in words.
 #[derive(Serialize)]
-pub struct Violation {
+pub(crate) struct Violation {
     pub invariant: &'static str,
     pub description: String,
     pub steps: usize,
@@ -65,7 +65,12 @@ pub struct Violation {
 
 impl WorldReport {
     /// Evaluates a search. `expected` is the number of states that the world must have.
-    pub fn new(spec: &WorldSpec, outcome: &Outcome, seconds: f64, expected: Option<usize>) -> WorldReport {
+    pub(crate) fn new(
+        spec: &WorldSpec,
+        outcome: &Outcome,
+        seconds: f64,
+        expected: Option<usize>,
+    ) -> WorldReport {
         let is_exhausted = outcome.limit.is_none() && outcome.counterexample.is_none();
         let goals =
             spec.situations().zip(&outcome.reached).enumerate().map(|(at, (goal, steps))| Reachability {

@@ -42,7 +42,7 @@ fn one_fault_after_failover() -> Bounds {
 }
 
 /// All worlds, in the order in which they are checked.
-pub const WORLDS: &[WorldSpec] = &[
+pub(crate) const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "leader-key-loss",
         question: "does any decision depend on the Patroni-compatible leader key?",
@@ -554,12 +554,12 @@ pub const WORLDS: &[WorldSpec] = &[
 #[cfg(test)]
 impl WorldSpec {
     /// The world with this name.
-    pub fn find(name: &str) -> Option<&'static WorldSpec> {
+    pub(crate) fn find(name: &str) -> Option<&'static WorldSpec> {
         WORLDS.iter().find(|spec| spec.name == name)
     }
 
     /// A world with a violation: without a margin, the guard may kill PostgreSQL in the tick in which the lease expires.
-    pub fn without_margin() -> &'static WorldSpec {
+    pub(crate) fn without_margin() -> &'static WorldSpec {
         Box::leak(Box::new(WorldSpec {
             name: "without-margin",
             configure: |config| config.drift = Span::ZERO,

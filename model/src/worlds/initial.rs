@@ -33,7 +33,7 @@ pub(super) fn healthy(world: &mut World) {
 
 /// Lets the host whose agent is running bootstrap the cluster, starts the others, and runs until all of them stream and the
 /// cluster is idle. Unlike [`healthy`], this allows for members that are not eligible.
-pub fn settled(world: &mut World) {
+pub(crate) fn settled(world: &mut World) {
     let is_primary =
         |world: &World, host: u8| world.hosts[usize::from(host)].postgres.process == Process::Primary;
     let hosts = 0..world.hosts.len() as u8;

@@ -10,11 +10,11 @@ mod initial;
 mod lost_wal;
 mod quorum;
 mod restore;
-pub mod restrict;
+pub(crate) mod restrict;
 mod sites;
 mod spec;
 mod suspension;
 
-pub use catalogue::WORLDS;
-pub use initial::settled;
-pub use spec::{DEFAULT, Goal, WorldSpec, ticks};
+pub(crate) use catalogue::WORLDS;
+pub(crate) use initial::settled;
+pub(crate) use spec::{DEFAULT, Goal, WorldSpec, ticks};

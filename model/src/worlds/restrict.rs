@@ -7,7 +7,7 @@ use primacy_sim::world::event::{Event, Fault, HostId};
 use primacy_sim::world::host::{Agent, Message};
 
 /// No fault is repaired. The liveness check still repairs them in the states that it samples.
-pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
+pub(crate) fn no_repairs(_: &World, events: &mut Vec<Event>) {
     use Fault::{AgentStarts, AgentThaws, Heal, HostStarts, StoreUp};
     events.retain(|event| {
         !matches!(event, Event::Fault(AgentStarts(_) | AgentThaws(_) | HostStarts(_) | Heal(..) | StoreUp))
@@ -15,7 +15,7 @@ pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
 }
 
 /// The `links` that an outage has cut are restored together.
-pub fn heal_together(world: &World, events: &mut Vec<Event>, links: usize) {
+pub(crate) fn heal_together(world: &World, events: &mut Vec<Event>, links: usize) {
     let Some(&(from, to)) = world.cuts.first() else { return };
     let next = Event::Fault(Fault::Heal(from, to));
     if world.cuts.len() < links {
@@ -26,38 +26,38 @@ pub fn heal_together(world: &World, events: &mut Vec<Event>, links: usize) {
 }
 
 /// Clients commit only in the first epoch.
-pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
     events.retain(|event| world.epoch().0 == 1 || !matches!(event, Event::Commit(_)));
 }
 
 /// A failsafe request arrives at once if it can.
-pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
     if let Some(arrival) = failsafe_arrival(world, events) {
         *events = vec![arrival];
     }
 }
 
 /// No store request is delayed, unless the store or the sender has failed.
-pub fn no_stalls(_: &World, events: &mut Vec<Event>) {
+pub(crate) fn no_stalls(_: &World, events: &mut Vec<Event>) {
     events.retain(|event| !matches!(event, Event::Stall(_)));
 }
 
 /// A probe of the leader fails only after a fault, but then also if the leader is alive.
-pub fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
     if world.spent.troubles == 0 {
         accurate_probes(world, events);
     }
 }
 
 /// A probe of the leader fails only if the leader is unreachable.
-pub fn accurate_probes(_: &World, events: &mut Vec<Event>) {
+pub(crate) fn accurate_probes(_: &World, events: &mut Vec<Event>) {
     if events.iter().any(|event| matches!(event, Event::Contact(_, true))) {
         events.retain(|event| !matches!(event, Event::Contact(_, false)));
     }
 }
 
 /// Timers and timeouts that are due together fire in one order, and store requests that are sent together arrive in one order.
-pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn fixed_order(world: &World, events: &mut Vec<Event>) {
     let is_prompt = |event: &Event| {
         world.flights.iter().any(|envelope| *event == Event::Deliver(envelope.id) && !envelope.stalled)
     };
@@ -71,28 +71,28 @@ pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
 
 /// Applies [`fixed_order`] where the other orders would multiply the states. A frozen leader's lease expires for all standbys at once,
 /// and each moment of the freeze repeats that election. Without the store, the members retry their requests independently.
-pub fn fixed_order_if_frozen_or_without_store(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn fixed_order_if_frozen_or_without_store(world: &World, events: &mut Vec<Event>) {
     if !world.store.up || world.hosts.iter().any(|host| matches!(host.agent, Agent::Frozen(_))) {
         fixed_order(world, events);
     }
 }
 
 /// Standbys receive WAL in the reverse order of their names, so the one that would win a tie is the last to have a commit.
-pub fn replication_in_reverse_order(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn replication_in_reverse_order(world: &World, events: &mut Vec<Event>) {
     let is_replication = |event: &Event| matches!(event, Event::Replicate(_));
     let last = events.iter().rfind(|event| is_replication(event) && has_effect(world, event)).cloned();
     events.retain(|event| !is_replication(event) || Some(event) == last.as_ref());
 }
 
 /// The search ends when a new primary accepts writes.
-pub fn until_new_primary(world: &World, events: &mut Vec<Event>) {
+pub(crate) fn until_new_primary(world: &World, events: &mut Vec<Event>) {
     if new_primary(world).is_some() {
         events.clear();
     }
 }
 
 /// The host that reports itself as the primary of a later epoch than the first.
-pub fn new_primary(world: &World) -> Option<HostId> {
+pub(crate) fn new_primary(world: &World) -> Option<HostId> {
     (0..world.hosts.len() as HostId).find(|host| {
         world.hosts[usize::from(*host)].running().is_some_and(|node| {
             node.is_primary(world.local(*host)) && node.lease().is_some_and(|lease| lease.epoch.0 > 1)

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The definition of a world: its cluster, initial state and allowed faults.
 #[derive(Clone, Copy)]
-pub struct WorldSpec {
+pub(crate) struct WorldSpec {
     /// The name on the command line and in `states.txt`.
     pub name: &'static str,
     /// The question that the world checks.
@@ -50,7 +50,7 @@ pub struct WorldSpec {
 }
 
 /// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
-pub const DEFAULT: WorldSpec = WorldSpec {
+pub(crate) const DEFAULT: WorldSpec = WorldSpec {
     name: "",
     question: "",
     limits: "",
@@ -71,7 +71,7 @@ pub const DEFAULT: WorldSpec = WorldSpec {
 };
 
 /// A situation that some transition of a world must reach.
-pub struct Goal {
+pub(crate) struct Goal {
     /// A description for reports.
     pub name: &'static str,
     /// Whether a transition reaches it.
@@ -87,7 +87,7 @@ pub(super) const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 /// sent on every tick. The kill deadline is two ticks after the last committed one, the guard may need one
 /// more tick, and the lease expires after five. A clock loses at most one tick in that time. The margin is
 /// one tick larger, because ticks are whole numbers and intervals that touch count as overlapping.
-pub fn ticks(me: &str) -> Config {
+pub(crate) fn ticks(me: &str) -> Config {
     let tick = Span(1);
     Config {
         drift: tick,
@@ -113,7 +113,7 @@ pub fn ticks(me: &str) -> Config {
 
 impl WorldSpec {
     /// The member name of a host.
-    pub fn name_of(&self, host: u8) -> &'static str {
+    pub(crate) fn name_of(&self, host: u8) -> &'static str {
         NAMES[usize::from(host)]
     }
 
@@ -128,7 +128,7 @@ impl WorldSpec {
     }
 
     /// The events that are enabled in a state of this world.
-    pub fn events(&self, state: &World) -> Vec<Event> {
+    pub(crate) fn events(&self, state: &World) -> Vec<Event> {
         let (mut events, first) = (state.events(), &state.hosts[0]);
         if events.is_empty() {
             return events;
@@ -151,7 +151,7 @@ impl WorldSpec {
     }
 
     /// The faults that happen in the same step as this event.
-    pub fn simultaneous(&self, state: &World, event: &Event) -> &'static [Fault] {
+    pub(crate) fn simultaneous(&self, state: &World, event: &Event) -> &'static [Fault] {
         match self.outage {
             [first, rest @ ..] if state.spent.troubles == 0 && *event == Event::Fault(*first) => rest,
             _ => &[],
@@ -159,24 +159,24 @@ impl WorldSpec {
     }
 
     /// Applies an event to a clone of a state of this world.
-    pub fn next(&self, state: &World, event: &Event) -> Next {
+    pub(crate) fn next(&self, state: &World, event: &Event) -> Next {
         next(state, event, self.simultaneous(state, event))
     }
 
     /// The goals, followed by the queries.
-    pub fn situations(&self) -> impl Iterator<Item = &'static Goal> + use<> {
+    pub(crate) fn situations(&self) -> impl Iterator<Item = &'static Goal> + use<> {
         self.goals.iter().chain(self.queries)
     }
 
     /// The situations that a step reaches: one bit for each, in the order of [`situations`](Self::situations).
-    pub fn reached_by(&self, step: &Step<'_>) -> u32 {
+    pub(crate) fn reached_by(&self, step: &Step<'_>) -> u32 {
         (0..)
             .zip(self.situations())
             .fold(0, |bits, (at, goal)| bits | u32::from((goal.is_reached)(step)) << at)
     }
 
     /// The initial state, in canonical form.
-    pub fn initial_state(&self) -> World {
+    pub(crate) fn initial_state(&self) -> World {
         let mut world = self.without_bounds(&World::new(self.setup(Bounds::default())));
         if let Some(host) = self.bootstraps {
             world.apply(&Event::Fault(Fault::AgentStarts(host)), &mut StepOutput::default());
@@ -189,7 +189,7 @@ impl WorldSpec {
     }
 
     /// A clone of `state` in which no faults are enabled and epochs are unlimited.
-    pub fn without_bounds(&self, state: &World) -> World {
+    pub(crate) fn without_bounds(&self, state: &World) -> World {
         let Bounds { late_checkpoints, late_answers, .. } = (self.bounds)();
         let mut world = state.clone();
         world.setup =

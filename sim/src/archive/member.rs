@@ -15,7 +15,7 @@ const FREE: u64 = 1 << 32;
 
 /// The archive state of one host. It survives restarts.
 #[derive(Clone, Debug, Default)]
-pub struct Member {
+pub(super) struct Member {
     pub ledger: Ledger,
     /// The unarchived segments of ended timelines, as published to the other members.
     pub pending: Segments,
@@ -32,12 +32,12 @@ pub struct Member {
 
 impl Member {
     /// Whether this member has, or had, a file that is not archived.
-    pub fn received(&self, file: File) -> bool {
+    pub(super) fn received(&self, file: File) -> bool {
         self.held.contains(&file) || self.recycled.contains(&file)
     }
 
     /// Records the segments that PostgreSQL has completed. A clone or rewind brings no older WAL.
-    pub fn observe(&mut self, id: HostId, host: &Host) {
+    pub(super) fn observe(&mut self, id: HostId, host: &Host) {
         let Some(data) = &host.postgres.data else { return };
         let current = data.end.0 / SEGMENT;
         let from = match data.timeline().filter(|timeline| timeline.by == id) {
@@ -53,7 +53,7 @@ impl Member {
     }
 
     /// Updates the pending segments, and lets PostgreSQL recycle those that the agent does not retain.
-    pub fn retain(&mut self, host: &Host, history: &History, repository: &Repository) {
+    pub(super) fn retain(&mut self, host: &Host, history: &History, repository: &Repository) {
         let mut pending = Segments::default();
         let ended = self.unarchived(history).filter(|file| file.timeline.epoch < history.timeline());
         ended.for_each(|file| pending.insert(file.segment..file.segment + 1));
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// The agent archives one segment of an ended timeline. Returns whether there was one.
-    pub fn archive_pending(
+    pub(crate) fn archive_pending(
         &mut self,
         node: &Node,
         history: &History,
@@ -104,7 +104,7 @@ impl Member {
 
     /// The leader archives one history file or one segment of its own timeline. Returns whether there was one. If `is_interrupted`, it
     /// does not learn that the archive has accepted a history file.
-    pub fn archive_current(
+    pub(crate) fn archive_current(
         &mut self,
         host: &Host,
         history: &History,

@@ -22,7 +22,7 @@ const INTERVAL_US: u64 = 1_000_000;
 
 /// The archive, and the archiving state of each host.
 #[derive(Clone, Debug)]
-pub struct Archive {
+pub(crate) struct Archive {
     repository: Repository,
     members: Vec<Member>,
     rng: Rng,
@@ -41,7 +41,7 @@ pub struct Archive {
 
 impl Archive {
     /// An empty archive whose faults are drawn from `seed`.
-    pub fn new(seed: u64, hosts: usize) -> Archive {
+    pub(crate) fn new(seed: u64, hosts: usize) -> Archive {
         let mut rng = Rng::new(!seed);
         let slowness = if rng.permille(500) { 700 } else { 0 };
         let members = vec![Member::default(); hosts];
@@ -65,7 +65,7 @@ impl Archive {
     /// # Errors
     /// If a restore would now choose a timeline that misses archived commits.
     #[inline]
-    pub fn advance(&mut self, world: &World) -> Result<(), String> {
+    pub(crate) fn advance(&mut self, world: &World) -> Result<(), String> {
         self.is_ambiguous |=
             world.record.forgotten.is_some() && world.record.opened.values().any(|at| *at == world.now);
         if world.now < self.next_round { Ok(()) } else { self.run_due_round(world) }
@@ -105,7 +105,7 @@ impl Archive {
     ///
     /// # Errors
     /// If the restore misses WAL of the primary that a running member has received.
-    pub fn restore(&self, world: &World, primary: HostId) -> Result<u64, String> {
+    pub(crate) fn restore(&self, world: &World, primary: HostId) -> Result<u64, String> {
         let data = world.hosts[usize::from(primary)].postgres.data.as_ref();
         let Some(data) = data.filter(|_| !self.is_ambiguous) else { return Ok(0) };
         let mut drained = Archive { slowness: 0, fails_until: 0, is_draining: true, ..self.clone() };

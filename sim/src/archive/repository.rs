@@ -6,21 +6,21 @@ use primacy_core::{Epoch, Lsn, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// WAL records per segment.
-pub const SEGMENT: u64 = 32;
+pub(super) const SEGMENT: u64 = 32;
 
 /// The contents of a history file written by a server outside the cluster. It matches no member's history.
 const FOREIGN: [Position; 1] = [Position { epoch: Epoch(0), lsn: Lsn(0) }];
 
 /// A complete WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct File {
+pub(super) struct File {
     pub segment: u64,
     pub timeline: Timeline,
 }
 
 impl File {
     /// The file from which this data directory replays a segment.
-    pub fn of(data: &Data, segment: u64) -> Option<File> {
+    pub(super) fn of(data: &Data, segment: u64) -> Option<File> {
         let timeline = *data.timelines.iter().rfind(|timeline| timeline.start.0 / SEGMENT <= segment)?;
         Some(File { segment, timeline })
     }
@@ -28,7 +28,7 @@ impl File {
 
 /// An archive that never overwrites a file.
 #[derive(Clone, Debug, Default)]
-pub struct Repository {
+pub(super) struct Repository {
     /// The timeline that wrote each segment, by file name.
     segments: BTreeMap<(Epoch, u64), Timeline>,
     /// The lines of each history file.
@@ -44,7 +44,7 @@ pub struct Repository {
 }
 
 impl Repository {
-    pub fn put_segment(&mut self, file: File, history: &History) {
+    pub(crate) fn put_segment(&mut self, file: File, history: &History) {
         self.segments.entry((file.timeline.epoch, file.segment)).or_insert(file.timeline);
         self.vacated.take_if(|number| *number <= file.timeline.epoch);
         let read = (0..=file.segment).map(|segment| history.owner(segment, SEGMENT));
@@ -55,7 +55,7 @@ impl Repository {
     }
 
     /// Returns false if the archive refuses the file, because it has one of that name.
-    pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) -> bool {
+    pub(crate) fn put_history(&mut self, number: Epoch, lines: Vec<Position>) -> bool {
         self.vacated.take_if(|vacated| *vacated == number);
         let is_new = !self.histories.contains_key(&number);
         self.histories.entry(number).or_insert(lines);
@@ -63,7 +63,7 @@ impl Repository {
     }
 
     /// A restore drill archives the next timeline, unless a leader is just filling the numbers above it.
-    pub fn drill(&mut self, is_twin: bool) {
+    pub(super) fn drill(&mut self, is_twin: bool) {
         let next = self.latest().next();
         if self.histories.range(next..).next().is_none() {
             self.put_foreign(next);
@@ -73,7 +73,7 @@ impl Repository {
 
     /// An operator does what the leader's error about a timeline asks: moves a restore drill's files away, or else sets
     /// `restore_command`.
-    pub fn resolve_conflict(&mut self, number: Epoch) {
+    pub(crate) fn resolve_conflict(&mut self, number: Epoch) {
         if self.is_foreign(number) || self.is_readable {
             self.vacated = self.is_foreign(number).then_some(number);
             self.histories.remove(&number);
@@ -84,7 +84,7 @@ impl Repository {
     }
 
     /// What an agent finds out about the history file of its timeline `number`, and about the first segment.
-    pub fn compare(&self, number: Epoch) -> (Found, Found) {
+    pub(super) fn compare(&self, number: Epoch) -> (Found, Found) {
         match self.history(number) {
             _ if !self.is_readable => (Found::Unknown, Found::Unknown),
             None => (Found::Absent, Found::Absent),
@@ -95,29 +95,29 @@ impl Repository {
     }
 
     /// Adds a history file from a server outside the cluster.
-    pub fn put_foreign(&mut self, number: Epoch) {
+    pub(crate) fn put_foreign(&mut self, number: Epoch) {
         self.put_history(number, FOREIGN.to_vec());
     }
 
-    pub fn is_foreign(&self, number: Epoch) -> bool {
+    pub(super) fn is_foreign(&self, number: Epoch) -> bool {
         self.history(number) == Some(&FOREIGN)
     }
 
-    pub fn has(&self, file: File) -> bool {
+    pub(super) fn has(&self, file: File) -> bool {
         self.segments.get(&(file.timeline.epoch, file.segment)) == Some(&file.timeline)
     }
 
-    pub fn history(&self, number: Epoch) -> Option<&[Position]> {
+    pub(super) fn history(&self, number: Epoch) -> Option<&[Position]> {
         self.histories.get(&number).map(Vec::as_slice)
     }
 
     /// The highest timeline with an archived segment.
-    pub fn newest_wal(&self) -> Epoch {
+    pub(crate) fn newest_wal(&self) -> Epoch {
         self.segments.last_key_value().map_or(Epoch(1), |((timeline, _), _)| *timeline)
     }
 
     /// The default target timeline for a backup of timeline 1. PostgreSQL counts up to the first missing history file.
-    pub fn latest(&self) -> Epoch {
+    pub(super) fn latest(&self) -> Epoch {
         let consecutive =
             self.histories.range(Epoch(2)..).zip(2..).take_while(|((number, _), n)| number.0 == *n);
         consecutive.last().map_or(Epoch(1), |((number, _), _)| *number)
@@ -125,7 +125,7 @@ impl Repository {
 }
 
 /// The lines of the history file that PostgreSQL writes for the last timeline of this data directory.
-pub fn history_file(data: &Data) -> Vec<Position> {
+pub(super) fn history_file(data: &Data) -> Vec<Position> {
     data.forks().values().skip(1).copied().collect()
 }
 

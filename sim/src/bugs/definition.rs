@@ -85,7 +85,7 @@ impl Bug {
     }
 
     /// Whether the checker of this name must catch the bug.
-    pub fn is_caught_by(&self, checker: &str) -> bool {
+    pub(crate) fn is_caught_by(&self, checker: &str) -> bool {
         self.caught_by.iter().any(|name| name == checker)
     }
 }

@@ -10,13 +10,13 @@ use std::path::PathBuf;
 /// Run deterministic, seeded simulations of Primacy clusters.
 #[derive(Parser)]
 #[command(name = "primacy-sim", version)]
-pub struct Cli {
+pub(crate) struct Cli {
     #[command(subcommand)]
     pub command: Command,
 }
 
 #[derive(Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// Run one seed. If it fails, shrink its plan, save it and print the command that replays it.
     Run {
         /// The seed, which determines the settings, the faults and all timing.
@@ -143,7 +143,7 @@ pub enum Command {
 
 impl Command {
     /// Creates the places for the results, so that a mistake shows before a long run.
-    pub fn prepare_files(&self) -> Result<()> {
+    pub(crate) fn prepare_files(&self) -> Result<()> {
         let (output, report) = match self {
             Command::Run { output, .. } => (output, None),
             Command::Sweep { output, junit, .. } | Command::Driver { output, junit, .. } => {
@@ -161,7 +161,7 @@ impl Command {
 }
 
 #[derive(clap::Args)]
-pub struct Output {
+pub(crate) struct Output {
     /// Save the plan and the picture of a failing seed in this directory. Default: target/sim in a checkout, else nowhere.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
@@ -171,14 +171,14 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn print_counts(&self, counts: &Counts) {
+    pub(crate) fn print_counts(&self, counts: &Counts) {
         print!("{}", if self.counters { report::counts(counts) } else { report::summary(counts) });
     }
 }
 
 /// Without these options, each seed draws the cluster's settings.
 #[derive(clap::Args)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Simulate the cluster of `primacy init`, with faults that mostly strike the leader and with routine commands.
     #[arg(long, conflicts_with = "cluster")]
     defaults: bool,
@@ -188,7 +188,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn uses_default_seeds(&self) -> bool {
+    pub(crate) fn uses_default_seeds(&self) -> bool {
         self.defaults || !self.cluster.is_empty()
     }
 }

@@ -6,7 +6,7 @@ use primacy_sim::run::Counts;
 use std::time::Instant;
 
 /// Runs the seeds `0..seeds` with each engine and prints its speed.
-pub fn run(seeds: u64) {
+pub(crate) fn run(seeds: u64) {
     for (name, engine) in [("world", Engine::World), ("driver", Engine::Driver)] {
         if let Err(error) = engine.require() {
             println!("{name:10} {error}");

@@ -1,9 +1,9 @@
 //! The command line of `cargo sim`. These modules belong to the binary, not to the library.
 
-pub mod args;
-pub mod bench;
-pub mod predict;
-pub mod seeds;
-pub mod single;
-pub mod sweep;
-pub mod verdict;
+pub(crate) mod args;
+pub(crate) mod bench;
+pub(crate) mod predict;
+pub(crate) mod seeds;
+pub(crate) mod single;
+pub(crate) mod sweep;
+pub(crate) mod verdict;

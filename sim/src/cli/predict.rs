@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// A topology file, or the configuration files of all members.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -44,7 +44,7 @@ pub struct Options {
 }
 
 /// Returns the exit code: 1 if a limit is exceeded or an invariant is violated, and 2 if the input is invalid.
-pub fn command(options: &Options) -> i32 {
+pub(crate) fn command(options: &Options) -> i32 {
     match run(options) {
         Ok(passed) => i32::from(!passed),
         Err(error) => {

@@ -7,7 +7,7 @@ use std::ops::Range;
 const COMMIT_SEEDS: (u64, u64, u64) = (10_000_000_000, 180_000, 1_000_000);
 
 #[derive(clap::Args)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// The seeds, as A..B (B excluded).
     #[arg(long, value_parser = seed_range)]
     seeds: Option<Range<u64>>,
@@ -21,7 +21,7 @@ pub struct Selection {
 
 impl Selection {
     /// The seeds to run, by default 0..200. If they are not those on the command line, prints how `command` runs them again.
-    pub fn resolve(&self, command: &str, uses_default_seeds: bool) -> Range<u64> {
+    pub(crate) fn resolve(&self, command: &str, uses_default_seeds: bool) -> Range<u64> {
         let (first, blocks, size) = COMMIT_SEEDS;
         let derived = self.commit_seeds.map(|count| {
             let start = first + bugs::rotation() as u64 % blocks * size;

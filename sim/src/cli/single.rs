@@ -12,7 +12,7 @@ use primacy_sim::{bugs, checkout, picture};
 use std::path::Path;
 
 /// `cargo sim run` and `cargo sim driver --seed`.
-pub fn run_seed(
+pub(crate) fn run_seed(
     subject: &Subject,
     seed: u64,
     trace: bool,
@@ -30,7 +30,7 @@ pub fn run_seed(
 }
 
 /// `cargo sim run --reconfigure`.
-pub fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64, output: &Output) -> Verdict {
+pub(crate) fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64, output: &Output) -> Verdict {
     let (plan, _) = Engine::World.run_seed(seed, length_ms, false);
     let outcome = Engine::World.run_with_config_changes(seed, &plan, trace);
     print!("seed    {seed}\nplan    {}\n{}", plan.knobs, outcome.story);
@@ -56,14 +56,14 @@ fn find_saved(file: &Path) -> Result<SavedPlan> {
 }
 
 /// `cargo sim replay --first`: prints a violation in the format that `cargo sim bugs` reads.
-pub fn report_first(file: &Path) -> Result<()> {
+pub(crate) fn report_first(file: &Path) -> Result<()> {
     let Some(violation) = find_saved(file)?.run() else { return Ok(()) };
     println!("caught by {} after one run of plan {}: {}", violation.id, file.display(), violation.what);
     bail!("the plan fails")
 }
 
 /// `cargo sim replay`.
-pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
+pub(crate) fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
     let saved = find_saved(file)?;
     println!("seed    {}\nplan    {}\nfailed  {}", saved.seed, saved.plan.knobs, saved.why);
     let outcome = saved.engine.run(saved.seed, &saved.plan, true);
@@ -81,7 +81,7 @@ pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
 }
 
 /// `cargo sim replay` without a file.
-pub fn replay_embedded() -> Result<()> {
+pub(crate) fn replay_embedded() -> Result<()> {
     let (plans, skipped): (Vec<_>, Vec<_>) =
         regressions::embedded()?.into_iter().partition(|(_, saved)| saved.engine.require().is_ok());
     let mut failed = 0;
@@ -101,7 +101,7 @@ pub fn replay_embedded() -> Result<()> {
 
 /// Shrinks a failing seed's plan, prints the report, and saves the plan and its picture. Returns the report, with the violation
 /// as its first line.
-pub fn report_failure(
+pub(crate) fn report_failure(
     subject: &Subject,
     seed: u64,
     picture: Option<&Path>,

@@ -72,7 +72,7 @@ impl Tally {
 }
 
 /// `cargo sim sweep` and `cargo sim driver --seeds`.
-pub fn run(
+pub(crate) fn run(
     subject: &Subject,
     seeds: &Range<u64>,
     coverage: bool,
@@ -165,7 +165,7 @@ fn run_all(subject: &Subject, seeds: &Range<u64>) -> Tally {
 /// `cargo sim sweep --first`: prints the first violation and the median cost of finding one.
 ///
 /// The cost is counted in seeds and virtual seconds as if the seeds ran in order, so it is the same on every machine.
-pub fn find_first(seeds: Range<u64>, length_ms: u64, biased: bool) -> Result<()> {
+pub(crate) fn find_first(seeds: Range<u64>, length_ms: u64, biased: bool) -> Result<()> {
     // Workers start no seed at or beyond `end`, which is lowered as failures are found.
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
     let failing = Mutex::new(BTreeSet::new());

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 #[must_use]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Names what has run.
     Passed(String),
     /// Gives the reason.
@@ -11,7 +11,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    pub fn print(self) -> ExitCode {
+    pub(crate) fn print(self) -> ExitCode {
         match self {
             Verdict::Passed(runs) => {
                 println!("passed: {runs}, no invariant violated");

@@ -12,7 +12,7 @@ use primacy_core::{DataDirId, Lsn, Span};
 
 /// A step that has broken a condition.
 #[derive(Clone, Copy)]
-pub struct IllegalStep {
+pub(super) struct IllegalStep {
     pub step: &'static str,
     pub member: Member,
     pub condition: &'static str,
@@ -20,7 +20,7 @@ pub struct IllegalStep {
 
 /// What was last seen of a host, beyond the model's state.
 #[derive(Clone, Copy, Default)]
-pub struct Seen {
+pub(super) struct Seen {
     pub is_suspended: bool,
     pub has_suspended_primary: bool,
     /// The guard, the epoch that the member held, and whether PostgreSQL was writable.
@@ -31,7 +31,7 @@ pub struct Seen {
 }
 
 #[derive(Clone, Default)]
-pub struct Execution {
+pub(super) struct Execution {
     pub model: Model,
     pub seen: [Seen; MEMBERS],
     /// The clock error that the members are configured for.
@@ -43,20 +43,20 @@ pub struct Execution {
 
 impl Execution {
     /// Applies a step of `member`, and keeps the first condition that is broken.
-    pub fn step(&mut self, step: &'static str, member: Member, apply: impl FnOnce(&mut Model)) {
+    pub(super) fn step(&mut self, step: &'static str, member: Member, apply: impl FnOnce(&mut Model)) {
         apply(&mut self.model);
         let broken = self.model.broken.drain(..).find(|name| !(self.has_lost_wal && is_about_wal(name)));
         self.illegal = self.illegal.or(broken.map(|condition| IllegalStep { step, member, condition }));
     }
 
     /// The shortest true time in which a clock can count `span`.
-    pub fn true_time(&self, span: Span) -> Time {
+    pub(crate) fn true_time(&self, span: Span) -> Time {
         (u128::from(span.0) * 1_000_000 / u128::from(1_000_000 + self.rate_ppm)) as Time
     }
 
     /// The state of a world whose activated primary has just written a heartbeat; `None` unless it satisfies the lease invariant. The
     /// proof applies from any such state.
-    pub fn resume(world: &World, rate_ppm: u64) -> Option<Execution> {
+    pub(super) fn resume(world: &World, rate_ppm: u64) -> Option<Execution> {
         let (lease, record) = (world.store.view.lease.as_ref()?, world.store.view.quorum_record.as_ref()?);
         let (leader, epoch) = (projection::member(world, &lease.holder)?, lease.epoch.0);
         let is_primary = projection::writes(&world.hosts[leader]) == epoch && lease.released.is_none();

@@ -10,7 +10,7 @@ use primacy_core::pause::FOREVER;
 use primacy_core::store::{Key, LeaseRecord};
 
 impl Execution {
-    pub fn pass_time(&mut self, world: &World) {
+    pub(crate) fn pass_time(&mut self, world: &World) {
         let mut late = self.model.holder;
         for (m, host) in hosts(world) {
             if self.model.writes[m] > 0 && world.now >= self.model.deadline[m] {
@@ -26,7 +26,7 @@ impl Execution {
     }
 
     /// The store has applied a write of the lease or of the heartbeat.
-    pub fn write_lease(&mut self, world: &World, lease: &LeaseRecord, m: Member, is_forced: bool) {
+    pub(crate) fn write_lease(&mut self, world: &World, lease: &LeaseRecord, m: Member, is_forced: bool) {
         let (view, ttl) = (&world.store.view, self.true_time(lease.ttl));
         if is_forced {
             self.step("force_claim", m, |model| model.force_claim(m, lease.epoch.0, ttl));
@@ -43,7 +43,7 @@ impl Execution {
         }
     }
 
-    pub fn read_lease(&mut self, world: &World) {
+    pub(crate) fn read_lease(&mut self, world: &World) {
         for (m, host) in hosts(world) {
             let is_current =
                 |key| host.node().map(|it| it.view().revision(key)) == Some(world.store.view.revision(key));
@@ -53,7 +53,7 @@ impl Execution {
         }
     }
 
-    pub fn arm_guards(&mut self, world: &World) {
+    pub(crate) fn arm_guards(&mut self, world: &World) {
         for (m, host) in hosts(world) {
             let (epoch, runs) = (self.model.holds[m], projection::writes(host) > 0);
             if self.seen[m].guard.replace((host.guard, epoch, runs)) == Some((host.guard, epoch, runs)) {
@@ -75,14 +75,14 @@ impl Execution {
     }
 
     /// A grant counts for at most the TTL of the lease, which is what an agent assumes after a restart.
-    pub fn give_grant(&mut self, grant: &Grant) {
+    pub(crate) fn give_grant(&mut self, grant: &Grant) {
         let Some(to) = (0..MEMBERS).find(|m| self.model.holds[*m] == grant.epoch.0) else { return };
         let longest = if to == self.model.holder { self.model.ttl } else { Time::MAX };
         let (m, until) = (grant.member.into(), self.model.now + self.true_time(grant.duration).min(longest));
         self.step("grant", m, |model| model.grant(m, to, until));
     }
 
-    pub fn change_seals(&mut self, world: &World) {
+    pub(crate) fn change_seals(&mut self, world: &World) {
         let sealed = projection::sealed(world);
         for (m, _) in hosts(world) {
             match (self.model.is_sealed(m), sealed.has(m)) {

@@ -15,20 +15,20 @@ use primacy_core::{Lsn, Name};
 const ROUNDING: Time = 3;
 
 /// The hosts of the cluster, without a second site.
-pub fn hosts(world: &World) -> impl Iterator<Item = (Member, &Host)> {
+pub(super) fn hosts(world: &World) -> impl Iterator<Item = (Member, &Host)> {
     world.hosts.iter().take(world.setup.remote_site().map_or(usize::MAX, usize::from)).enumerate()
 }
 
-pub fn member(world: &World, name: &Name) -> Option<Member> {
+pub(super) fn member(world: &World, name: &Name) -> Option<Member> {
     world.setup.host(name).map(Member::from)
 }
 
-pub fn listed(world: &World, record: &QuorumRecord) -> Members {
+pub(super) fn listed(world: &World, record: &QuorumRecord) -> Members {
     record.quorum.members.keys().filter_map(|name| member(world, name)).collect()
 }
 
 /// The members that have the data directory that `record` names.
-pub fn same_directory(world: &World, record: &QuorumRecord) -> Members {
+pub(crate) fn same_directory(world: &World, record: &QuorumRecord) -> Members {
     let named = record.quorum.members.iter().chain([(&record.leader, &record.leader_copy)]);
     let has = |m: Member, id| {
         let host = &world.hosts[m];
@@ -42,16 +42,16 @@ pub fn same_directory(world: &World, record: &QuorumRecord) -> Members {
     named.filter_map(|(name, id)| member(world, name).filter(|m| has(*m, *id))).collect()
 }
 
-pub fn setting(world: &World, setting: &SyncStandbys) -> (Members, Count) {
+pub(super) fn setting(world: &World, setting: &SyncStandbys) -> (Members, Count) {
     (setting.members.iter().filter_map(|name| member(world, name)).collect(), setting.needed as Count)
 }
 
-pub fn data(host: &Host) -> Option<&Data> {
+pub(super) fn data(host: &Host) -> Option<&Data> {
     host.postgres.data.as_ref().filter(|data| !data.torn)
 }
 
 /// The records of a data directory, except those of manual promotions, which the guard ends before any commit.
-pub fn wal(host: &Host) -> Wal {
+pub(super) fn wal(host: &Host) -> Wal {
     let Some(data) = data(host) else { return Wal::empty() };
     let mut end = data.end;
     let ends = data.timelines.iter().rev().filter_map(|timeline| {
@@ -63,13 +63,13 @@ pub fn wal(host: &Host) -> Wal {
 }
 
 /// The epoch in which a host is writable.
-pub fn writes(host: &Host) -> Epoch {
+pub(super) fn writes(host: &Host) -> Epoch {
     let timeline = host.postgres.data.as_ref().and_then(Data::timeline);
     timeline.filter(|_| host.postgres.can_acknowledge()).map_or(0, |timeline| timeline.epoch.0)
 }
 
 /// The upstream of a host, and the epoch for which it was configured.
-pub fn follows(host: &Host) -> (Option<HostId>, Epoch) {
+pub(super) fn follows(host: &Host) -> (Option<HostId>, Epoch) {
     match host.postgres.process {
         Process::Recovery(Some((upstream, epoch))) => (Some(upstream), epoch.0),
         _ => (None, 0),
@@ -77,7 +77,7 @@ pub fn follows(host: &Host) -> (Option<HostId>, Epoch) {
 }
 
 /// The true time by which a guard that is armed for `epoch` has stopped PostgreSQL; `Time::MAX` in maintenance mode.
-pub fn deadline(world: &World, m: Member, epoch: Epoch) -> Option<Time> {
+pub(super) fn deadline(world: &World, m: Member, epoch: Epoch) -> Option<Time> {
     let host = &world.hosts[m];
     let SimGuard::Armed { epoch: armed, until } = host.guard else { return None };
     let stopped = || host.clock.when(until + world.setup.configs[m].stop_budget).saturating_sub(ROUNDING);
@@ -85,7 +85,7 @@ pub fn deadline(world: &World, m: Member, epoch: Epoch) -> Option<Time> {
 }
 
 /// The listed members that have a WAL seal for this epoch in the store, or have sent one that the store would apply.
-pub fn sealed(world: &World) -> Members {
+pub(super) fn sealed(world: &World) -> Members {
     let view = &world.store.view;
     let sent = world.pending_writes().flat_map(|(_, txn)| &txn.put).filter_map(|record| match record {
         Record::WalSeal(seal) => Some(seal),

@@ -10,7 +10,7 @@ use primacy_core::store::QuorumRecord;
 const BLOCKED: (Members, Count) = (Members(0), 1);
 
 impl Execution {
-    pub fn write_quorum(&mut self, world: &World, record: &QuorumRecord, m: Member) {
+    pub(crate) fn write_quorum(&mut self, world: &World, record: &QuorumRecord, m: Member) {
         let (listed, same) = (projection::listed(world, record), projection::same_directory(world, record));
         let model = &self.model;
         let has = |wal: &Wal| wal.includes(&model.confirmed[m]);
@@ -23,7 +23,7 @@ impl Execution {
         self.step("set_quorum", m, |model| model.set_quorum(m, listed, acks, same, replicas));
     }
 
-    pub fn promote_servers(&mut self, world: &World) {
+    pub(crate) fn promote_servers(&mut self, world: &World) {
         for (m, host) in hosts(world).filter(|(_, host)| !host.suspended) {
             let epoch = projection::writes(host);
             let was_suspended =
@@ -37,7 +37,7 @@ impl Execution {
         }
     }
 
-    pub fn stop_servers(&mut self, world: &World) {
+    pub(crate) fn stop_servers(&mut self, world: &World) {
         for (m, host) in hosts(world) {
             if self.model.writes[m] > 0 && projection::writes(host) == 0 {
                 self.step("stop", m, |model| model.stop(m));
@@ -45,7 +45,7 @@ impl Execution {
         }
     }
 
-    pub fn configure_servers(&mut self, world: &World) {
+    pub(crate) fn configure_servers(&mut self, world: &World) {
         for (m, host) in hosts(world) {
             let (upstream, epoch) = projection::follows(host);
             self.seen[m].upstream = upstream;
@@ -72,7 +72,7 @@ impl Execution {
     }
 
     /// Applies all growth of WAL since the last call, first on the primaries.
-    pub fn extend_wal(&mut self, world: &World) {
+    pub(crate) fn extend_wal(&mut self, world: &World) {
         let primaries = Members::matching(|m| self.model.writes[m] > 0);
         for is_primary in [true, false] {
             for (m, _) in hosts(world).filter(|(m, _)| primaries.has(*m) == is_primary) {
@@ -82,7 +82,7 @@ impl Execution {
         (0..MEMBERS).filter(|m| primaries.has(*m)).for_each(|m| self.acknowledge(m));
     }
 
-    pub fn discard(&mut self, m: Member) {
+    pub(super) fn discard(&mut self, m: Member) {
         self.step("discard", m, |model| model.discard(m));
         (self.seen[m].directory, self.seen[m].end) = (None, None);
     }

@@ -17,32 +17,32 @@ pub(super) struct Contract {
 
 impl Contract {
     /// Records that the driver waits for `id`, at most until `until`.
-    pub fn wait(&mut self, id: OpId, until: Time) {
+    pub(super) fn wait(&mut self, id: OpId, until: Time) {
         self.waits.insert(id, until);
     }
 
     /// Records that the driver has stopped waiting for `id`.
-    pub fn end(&mut self, id: OpId) {
+    pub(super) fn end(&mut self, id: OpId) {
         self.waits.remove(&id);
     }
 
     /// Counts the start of an operation.
-    pub fn count_operation(&mut self) {
+    pub(crate) fn count_operation(&mut self) {
         self.operations += 1;
     }
 
     /// The number of operations started so far.
-    pub fn operations(&self) -> u32 {
+    pub(super) fn operations(&self) -> u32 {
         self.operations
     }
 
     /// Records the node's next timer deadline after it has handled an input at `now`.
-    pub fn record_deadline(&mut self, now: Time, node: &Node) {
+    pub(crate) fn record_deadline(&mut self, now: Time, node: &Node) {
         self.deadline = node.deadline(now).map(|(time, _)| time);
     }
 
     /// Records a status message from the guard.
-    pub fn record_guard_status(&mut self, guard: Guard) {
+    pub(crate) fn record_guard_status(&mut self, guard: Guard) {
         if let Guard::Armed { epoch, until } = guard {
             self.kill_deadline = self.kill_deadline.max(Some((epoch, until)));
         }

@@ -26,7 +26,7 @@ pub(super) struct Harness {
 
 impl Harness {
     /// Must be called inside the madsim runtime.
-    pub fn new(run: Run) -> Rc<Harness> {
+    pub(super) fn new(run: Run) -> Rc<Harness> {
         Rc::new(Harness {
             tasks: RefCell::new(vec![None; usize::from(run.hosts())]),
             run: RefCell::new(run),
@@ -37,13 +37,13 @@ impl Harness {
     }
 
     /// True time, in microseconds.
-    pub fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         u64::try_from(self.time.elapsed().as_micros()).expect("a run is shorter than 2^64 microseconds")
     }
 
     /// Waits until the next step is due, which an agent may bring forward. Returns false when the run is
     /// over.
-    pub async fn due(&self) -> bool {
+    pub(super) async fn due(&self) -> bool {
         let mut alarm = None;
         poll_fn(|cx| {
             let Some(at) = self.run.borrow().due() else { return Poll::Ready(false) };
@@ -61,12 +61,12 @@ impl Harness {
     }
 
     /// Lets an agent change the world, and wakes the stepping task if that made an earlier step due.
-    pub fn change_world(&self, action: impl FnOnce(&mut World, &mut StepOutput)) {
+    pub(super) fn change_world(&self, action: impl FnOnce(&mut World, &mut StepOutput)) {
         self.change_run(|run| run.apply_external(self.now(), action));
     }
 
     /// Like [`change_world`](Harness::change_world), for an action that needs the whole run.
-    pub fn change_run(&self, action: impl FnOnce(&mut Run)) {
+    pub(crate) fn change_run(&self, action: impl FnOnce(&mut Run)) {
         let mut run = self.run.borrow_mut();
         action(&mut run);
         for (task, machine) in self.tasks.borrow().iter().zip(&run.world.hosts) {
@@ -84,36 +84,36 @@ impl Harness {
     }
 
     /// Executes an agent's effect in the world.
-    pub fn execute_effect(&self, host: HostId, effect: Output) {
+    pub(crate) fn execute_effect(&self, host: HostId, effect: Output) {
         self.change_world(|world, output| world.execute_effects(host, vec![effect], output));
     }
 
     /// Allocates an ID for a request or operation.
-    pub fn next_op(&self) -> OpId {
+    pub(super) fn next_op(&self) -> OpId {
         self.last_op.set(self.last_op.get() + 1);
         OpId(self.last_op.get())
     }
 
     /// Calls a closure with the run.
-    pub fn with_run<T>(&self, at: impl FnOnce(&mut Run) -> T) -> T {
+    pub(crate) fn with_run<T>(&self, at: impl FnOnce(&mut Run) -> T) -> T {
         at(&mut self.run.borrow_mut())
     }
 
     /// The current time on this host's clock.
-    pub fn local(&self, host: HostId) -> Time {
+    pub(super) fn local(&self, host: HostId) -> Time {
         let now = self.now();
         self.run.borrow().world.hosts[usize::from(host)].clock.at(now)
     }
 
     /// Sleeps until this host's clock shows `time`, plus a random timer delay.
-    pub fn sleep_until(&self, host: HostId, time: Time) -> impl Future<Output = ()> + use<> {
+    pub(super) fn sleep_until(&self, host: HostId, time: Time) -> impl Future<Output = ()> + use<> {
         let mut run = self.run.borrow_mut();
         let late = run.schedule.lateness();
         self.alarm(run.world.hosts[usize::from(host)].clock.when(time) + late)
     }
 
     /// Sleeps for a random time between the two bounds.
-    pub fn sleep_between(&self, low_us: u64, high_us: u64) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn sleep_between(&self, low_us: u64, high_us: u64) -> impl Future<Output = ()> + use<> {
         let takes = self.run.borrow_mut().schedule.rng().between(low_us, high_us);
         self.alarm(self.now() + takes)
     }
@@ -138,7 +138,7 @@ impl Harness {
     }
 
     /// Ends the run. Agents that are still running are dropped with the runtime.
-    pub fn end(&self) -> Outcome {
+    pub(super) fn end(&self) -> Outcome {
         self.run.borrow_mut().end()
     }
 }

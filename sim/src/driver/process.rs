@@ -57,7 +57,7 @@ pub(super) struct Inbox {
 }
 
 impl AgentProcess {
-    pub fn new(incarnation: Incarnation) -> AgentProcess {
+    pub(super) fn new(incarnation: Incarnation) -> AgentProcess {
         AgentProcess {
             incarnation,
             inbox: RefCell::default(),
@@ -68,7 +68,7 @@ impl AgentProcess {
     }
 
     /// Sets whether the task runs, and wakes it if that changed.
-    pub fn set_state(&self, state: TaskState) {
+    pub(crate) fn set_state(&self, state: TaskState) {
         if self.state.replace(state) != state {
             self.wake();
         }
@@ -81,13 +81,13 @@ impl AgentProcess {
     }
 
     /// Puts a configuration into the inbox and wakes the agent.
-    pub fn receive_config(&self, config: Arc<Config>) {
+    pub(crate) fn receive_config(&self, config: Arc<Config>) {
         self.inbox.borrow_mut().config = Some(config);
         self.wake();
     }
 
     /// Puts an input into the inbox and wakes the agent.
-    pub fn receive(&self, input: Input) {
+    pub(super) fn receive(&self, input: Input) {
         if let Input::Guard(guard) = input {
             self.contract.borrow_mut().record_guard_status(guard);
         }
@@ -98,7 +98,7 @@ impl AgentProcess {
 
 impl Inbox {
     /// Whether there is an unread input of a kind that the driver must always be waiting for.
-    pub fn has_unread(&self) -> bool {
+    pub(crate) fn has_unread(&self) -> bool {
         let answered =
             self.answers.values().any(Option::is_some) || self.inquiries.values().any(Option::is_some);
         let received = !self.guard.is_empty() || !self.watch_events.is_empty() || !self.commands.is_empty();

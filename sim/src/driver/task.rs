@@ -50,14 +50,14 @@ impl AgentTask {
 
     /// Waits until `take` returns a value. No waker is registered: every input wakes the task, which then
     /// polls all of its futures.
-    pub fn when<T>(&self, mut take: impl FnMut(&mut Inbox) -> Option<T>) -> impl Future<Output = T> {
+    pub(super) fn when<T>(&self, mut take: impl FnMut(&mut Inbox) -> Option<T>) -> impl Future<Output = T> {
         poll_fn(move |_| take(&mut self.process.inbox.borrow_mut()).map_or(Poll::Pending, Poll::Ready))
     }
 }
 
 impl Harness {
     /// Takes the run's next step and delivers the resulting inputs to the agents.
-    pub fn next(self: &Rc<Self>) {
+    pub(super) fn next(self: &Rc<Self>) {
         {
             let mut run = self.run.borrow_mut();
             run.world.now = run.world.now.max(self.now());

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// The results of one step, or the sum over all steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct StepResults {
+pub(super) struct StepResults {
     /// The step number.
     pub step: u64,
     /// The number of runs.
@@ -25,7 +25,7 @@ pub struct StepResults {
 }
 
 /// The progress of one scenario, shared by the worker threads.
-pub struct Progress {
+pub(super) struct Progress {
     /// `None` if the progress is not saved.
     path: Option<PathBuf>,
     /// The total number of runs.
@@ -50,7 +50,7 @@ impl Progress {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn open(
+    pub(super) fn open(
         directory: Option<&Path>,
         name: &str,
         key: &str,
@@ -90,7 +90,7 @@ impl Progress {
     }
 
     /// Whether an earlier invocation completed this step.
-    pub fn has(&self, step: u64) -> bool {
+    pub(super) fn has(&self, step: u64) -> bool {
         self.before.contains(&step)
     }
 
@@ -98,7 +98,7 @@ impl Progress {
     ///
     /// # Panics
     /// The file cannot be written.
-    pub fn record(&self, results: &StepResults) {
+    pub(super) fn record(&self, results: &StepResults) {
         let mut shared = self.shared.lock().expect("another worker panicked");
         let line = serde_json::to_string(results).expect("numbers and strings always serialize");
         writeln!(shared.file, "{line}").expect("cannot write the progress file");
@@ -122,7 +122,7 @@ impl Progress {
     ///
     /// # Errors
     /// The file cannot be deleted.
-    pub fn finish(self) -> Result<StepResults> {
+    pub(super) fn finish(self) -> Result<StepResults> {
         self.path.as_deref().map(remove).transpose()?;
         Ok(self.shared.into_inner().expect("another worker panicked").total)
     }

@@ -33,7 +33,7 @@ struct Sites<'a> {
 }
 
 /// Reports a judgement that hides a loss, or that asks for consent to a planned switch of sites.
-pub fn check(world: &World) -> Option<String> {
+pub(crate) fn check(world: &World) -> Option<String> {
     let remote = world.setup.remote_site()?;
     let record = world.store.view.quorum_record.as_ref()?;
     let leader = world.setup.host(&record.leader)?;

@@ -45,7 +45,7 @@ pub(crate) fn awaits_standby(world: &World) -> bool {
 /// A member other than the last leader that could be elected: the quorum record lists its data directory,
 /// which belongs to the elected history and is within the lag limit. There is none after a store rollback or
 /// manual promotion, which may need an operator.
-pub fn eligible_successor(world: &World) -> Option<HostId> {
+pub(crate) fn eligible_successor(world: &World) -> Option<HostId> {
     let last = last_leader(world)?;
     let rolled_back = world.record.forgotten.is_some() || world.record.is_assumption_broken();
     let others = (0u8..).zip(&world.hosts).filter(|(host, _)| *host != last);
@@ -68,7 +68,7 @@ pub fn eligible_successor(world: &World) -> Option<HostId> {
 
 /// Whether the last leader has lost the data directory that it led with, or lags its own published position
 /// by more than the limit.
-pub fn is_deposed(world: &World) -> bool {
+pub(crate) fn is_deposed(world: &World) -> bool {
     let (Some(last), Some(quorum_record)) = (last_leader(world), &world.store.view.quorum_record) else {
         return false;
     };

@@ -31,7 +31,7 @@ struct Figure<'a> {
 
 /// Draws the run between two times, in microseconds. The `main` figure gets an anchor `#at-N` for each trace
 /// line.
-pub fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
+pub(super) fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
     let mut figure = Figure { recording, from, to, svg: String::new(), labels: String::new() };
     let store = TOP + recording.lanes().count() as f64 * (LANE + GAP);
     let bottom = store + STORE;
@@ -52,7 +52,7 @@ pub fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
 }
 
 /// Draws a compact overview of faults and PostgreSQL states, and frames the time range `large`.
-pub fn overview(recording: &Recording, large: (u64, u64)) -> String {
+pub(super) fn overview(recording: &Recording, large: (u64, u64)) -> String {
     let mut figure =
         Figure { recording, from: 0, to: recording.end, svg: String::new(), labels: String::new() };
     let bottom = 8.0 + 12.0 * recording.lanes().count() as f64;

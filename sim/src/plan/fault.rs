@@ -87,18 +87,13 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The world faults that are applied at its start, in a cluster of three.
-    pub fn start_faults(self) -> Vec<Fault> {
-        self.start_faults_among(HOSTS)
-    }
-
     /// The world faults that repair it when its duration ends, in a cluster of three.
-    pub fn end_faults(self) -> Vec<Fault> {
+    pub(crate) fn end_faults(self) -> Vec<Fault> {
         self.end_faults_among(HOSTS)
     }
 
     /// The world faults that are applied at its start.
-    pub fn start_faults_among(self, hosts: HostId) -> Vec<Fault> {
+    pub(crate) fn start_faults_among(self, hosts: HostId) -> Vec<Fault> {
         match self {
             FaultKind::AgentDies(h) => vec![Fault::AgentDies(h)],
             FaultKind::AgentDiesAfterOrder(h) => vec![Fault::AgentDiesAfterOrder(h), Fault::AgentDies(h)],
@@ -173,7 +168,7 @@ impl FaultKind {
     }
 
     /// The world faults that repair it when its duration ends.
-    pub fn end_faults_among(self, hosts: HostId) -> Vec<Fault> {
+    pub(crate) fn end_faults_among(self, hosts: HostId) -> Vec<Fault> {
         match self {
             FaultKind::AgentDies(h)
             | FaultKind::AgentDiesAfterOrder(h)

@@ -29,7 +29,7 @@ impl Distribution {
     }
 
     /// The smallest value that `percent` of the runs do not exceed, with the lowest seed that has it.
-    pub fn percentile(&self, percent: usize) -> Point {
+    pub(crate) fn percentile(&self, percent: usize) -> Point {
         let point = self.0[(self.0.len() * percent).div_ceil(100).clamp(1, self.0.len()) - 1];
         *self.0.iter().find(|other| other.value == point.value).unwrap_or(&point)
     }

@@ -79,12 +79,12 @@ impl Run {
     }
 
     /// Whether the run is still in the phase in which faults are injected.
-    pub fn in_fault_phase(&self) -> bool {
+    pub(crate) fn in_fault_phase(&self) -> bool {
         self.phase == Phase::Faults
     }
 
     /// Takes all steps that are due before `moment`, in microseconds.
-    pub fn advance_to(&mut self, moment: u64) {
+    pub(crate) fn advance_to(&mut self, moment: u64) {
         while self.due().is_some_and(|due| due < moment) {
             self.next();
         }

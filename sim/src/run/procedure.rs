@@ -86,7 +86,7 @@ fn upgraded(world: &World, host: HostId) -> Option<Data> {
 
 impl Simulated {
     /// Whether `host` would serve wrong data from its own files, with the control file of `source`.
-    pub fn is_unfit(&self, host: HostId, source: HostId) -> bool {
+    pub(super) fn is_unfit(&self, host: HostId, source: HostId) -> bool {
         self.damaged.contains(&host)
             || self.without_checksums.contains(&host) && !self.without_checksums.contains(&source)
     }
@@ -123,7 +123,7 @@ impl Simulated {
     }
 
     /// Delivers the stored record to the agent of `host`, after a random delay. Returns whether the agent must be held.
-    pub fn watch(&mut self, world: &World, host: HostId) -> bool {
+    pub(super) fn watch(&mut self, world: &World, host: HostId) -> bool {
         let (machine, at) = (&world.hosts[usize::from(host)], usize::from(host));
         if self.runners[at].boot != machine.boot {
             let Runner { registered, write, .. } = std::mem::take(&mut self.runners[at]);
@@ -148,7 +148,7 @@ impl Simulated {
 
     /// Lets the agent of `host` delete the directory that it has linked for an upgrade, if the core permits that. Returns whether
     /// it has deleted one that it has yet to install.
-    pub fn discard_leftovers(&mut self, world: &World, host: HostId) -> bool {
+    pub(super) fn discard_leftovers(&mut self, world: &World, host: HostId) -> bool {
         let at = usize::from(host);
         let Some(node) = world.hosts[at].running().filter(|_| self.linked.contains(&host)) else {
             return false;
@@ -163,7 +163,7 @@ impl Simulated {
     }
 
     /// Takes the agent's next decision. Returns whether it begins to restart its server.
-    pub fn decide(&mut self, world: &World, host: HostId) -> bool {
+    pub(super) fn decide(&mut self, world: &World, host: HostId) -> bool {
         let at = usize::from(host);
         let runner = &mut self.runners[at];
         let (Some(node), Some((seen, running)), None) =

@@ -191,7 +191,7 @@ impl Run {
     }
 
     /// The number of members, which excludes a second site.
-    pub(crate) fn hosts(&self) -> HostId {
+    pub fn hosts(&self) -> HostId {
         self.plan.knobs.hosts()
     }
 
@@ -212,7 +212,7 @@ impl Run {
     }
 
     /// Schedules a fault and its repair. `start_us` must not be in the past; both times are in microseconds.
-    pub fn schedule_fault(&mut self, start_us: u64, duration_us: u64, kind: FaultKind) {
+    pub(crate) fn schedule_fault(&mut self, start_us: u64, duration_us: u64, kind: FaultKind) {
         for fault in kind.start_faults_among(self.hosts()) {
             self.schedule.at(start_us, Event::Fault(fault));
         }
@@ -236,7 +236,7 @@ impl Run {
     }
 
     /// Records a violation, unless an earlier one is recorded already or an operator has broken an assumption of that invariant.
-    pub fn record_violation(&mut self, violation: Violation) {
+    pub(crate) fn record_violation(&mut self, violation: Violation) {
         if !crate::invariants::applies(&self.world, violation.id) {
             return;
         }

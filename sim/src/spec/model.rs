@@ -11,7 +11,7 @@ use super::sets::{Count, Epoch, MEMBERS, Member, Members, Time, Wal, all};
 
 /// The state of a cluster. The default is the initial state.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
+pub(crate) struct Model {
     pub now: Time,
 
     /// The lease record.
@@ -74,26 +74,26 @@ pub struct Model {
 /// The lease, heartbeats and failsafe grants.
 impl Model {
     /// Time passes.
-    pub fn wait(&mut self, duration: Time) {
+    pub(crate) fn wait(&mut self, duration: Time) {
         self.now += duration;
         self.assume("guard-stops-primary", all(|m| self.writes[m] == 0 || self.now < self.deadline[m]));
     }
 
     /// The store returns from an outage with this lease record.
-    pub fn recover_store(&mut self, holder: Member, epoch: Epoch) {
+    pub(crate) fn recover_store(&mut self, holder: Member, epoch: Epoch) {
         self.assume("store-keeps-writes", holder == self.holder && epoch == self.epoch);
         self.holder = holder;
         self.epoch = epoch;
     }
 
     /// A member reads the lease and the heartbeat, and begins to wait for the expiry.
-    pub fn read(&mut self, m: Member) {
+    pub(crate) fn read(&mut self, m: Member) {
         self.has_read[m] = true;
         self.read_at[m] = self.now;
     }
 
     /// A member acquires the lease.
-    pub fn claim(&mut self, m: Member, epoch: Epoch, ttl: Time, electors: Members) {
+    pub(crate) fn claim(&mut self, m: Member, epoch: Epoch, ttl: Time, electors: Members) {
         let old = self.holder;
         self.rule("epoch-increases", epoch > self.epoch);
         self.rule("claimant-is-not-writable", self.writes[m] == 0);
@@ -124,7 +124,7 @@ impl Model {
     ///
     /// The claim writes a quorum record without standbys. No WAL of an earlier epoch then makes a member eligible, so the model
     /// gives that record the replaced epoch, where the store has the claimant's timeline.
-    pub fn force_claim(&mut self, m: Member, epoch: Epoch, ttl: Time) {
+    pub(crate) fn force_claim(&mut self, m: Member, epoch: Epoch, ttl: Time) {
         self.assume("operator-stops-primary", self.writes[self.holder] == 0);
         self.holds[self.holder] = 0;
         self.give_up_commits(epoch);
@@ -138,7 +138,7 @@ impl Model {
     }
 
     /// A leader renews or resumes its lease, possibly with another TTL. Maintenance mode is a very long TTL.
-    pub fn heartbeat(&mut self, m: Member, ttl: Time) {
+    pub(crate) fn heartbeat(&mut self, m: Member, ttl: Time) {
         self.rule("heartbeat-compares-lease", m == self.holder);
         self.rule("ttl-covers-deadline", self.deadline[m] <= self.now + ttl);
         self.ttl = ttl;
@@ -149,14 +149,14 @@ impl Model {
     }
 
     /// A leader releases its lease.
-    pub fn release(&mut self, m: Member) {
+    pub(crate) fn release(&mut self, m: Member) {
         self.rule("release-follows-stop", self.writes[m] == 0);
         self.holds[m] = 0;
         self.granted[m] = [0; MEMBERS];
     }
 
     /// A member gives a failsafe grant.
-    pub fn grant(&mut self, m: Member, to: Member, until: Time) {
+    pub(crate) fn grant(&mut self, m: Member, to: Member, until: Time) {
         self.rule("no-grant-while-sealed", self.sealed_below[m] <= self.holds[to]);
         if until > self.granted[to][m] {
             self.granted[to][m] = until;
@@ -165,7 +165,7 @@ impl Model {
 
     /// A guard accepts a deadline. A leader counts from before its heartbeat or its requests for grants, and so stays within these
     /// limits however late the replies are.
-    pub fn arm(&mut self, m: Member, until: Time, grantors: Members) {
+    pub(crate) fn arm(&mut self, m: Member, until: Time, grantors: Members) {
         if until <= self.now {
             self.stop(m);
         } else if until > self.expiry[m] {
@@ -178,20 +178,20 @@ impl Model {
     }
 
     /// PostgreSQL is promoted, or restarted as a primary.
-    pub fn promote(&mut self, m: Member, epoch: Epoch, standbys: Members, needed: Count) {
+    pub(crate) fn promote(&mut self, m: Member, epoch: Epoch, standbys: Members, needed: Count) {
         self.rule("promotion-needs-lease", epoch == self.holds[m]);
         self.rule("promotion-needs-guard", self.now < self.deadline[m]);
         self.write_in(m, epoch, standbys, needed);
     }
 
     /// A primary shuts down, crashes, is killed or is suspended.
-    pub fn stop(&mut self, m: Member) {
+    pub(crate) fn stop(&mut self, m: Member) {
         self.writes[m] = 0;
     }
 
     /// A guard resumes a primary that it has suspended at its deadline. The suspension itself is a `stop`, which keeps the settings
     /// and the standbys' reports.
-    pub fn resume(&mut self, m: Member, epoch: Epoch) {
+    pub(crate) fn resume(&mut self, m: Member, epoch: Epoch) {
         self.rule("resumption-needs-lease", epoch == self.holds[m]);
         self.rule("resumption-needs-renewal", self.now < self.deadline[m]);
         self.write_in(m, epoch, self.standbys[m], self.needed[m]);
@@ -208,7 +208,7 @@ impl Model {
 /// WAL seals and quorum changes.
 impl Model {
     /// A member sends a WAL seal that the store can apply. In asynchronous mode a candidate needs only its own.
-    pub fn seal(&mut self, m: Member) {
+    pub(crate) fn seal(&mut self, m: Member) {
         self.rule("no-seal-while-streaming", self.follows[m] == 0);
         self.rule("no-seal-while-granted", self.now >= self.granted[self.holder][m]);
         self.rule("wal-seal-from-listed-directory", self.same_directory.has(m));
@@ -217,7 +217,7 @@ impl Model {
     }
 
     /// A seal is withdrawn or lost, or the store names another data directory for its member.
-    pub fn withdraw(&mut self, m: Member, epoch: Epoch) {
+    pub(crate) fn withdraw(&mut self, m: Member, epoch: Epoch) {
         self.rule("withdrawal-compares-lease", epoch == self.epoch);
         if epoch < self.sealed_below[m] {
             self.sealed_below[m] = epoch;
@@ -225,13 +225,20 @@ impl Model {
     }
 
     /// A standby begins or ends streaming.
-    pub fn follow(&mut self, m: Member, epoch: Epoch) {
+    pub(crate) fn follow(&mut self, m: Member, epoch: Epoch) {
         self.rule("no-streaming-while-sealed", epoch == 0 || epoch >= self.sealed_below[m]);
         self.follows[m] = epoch;
     }
 
     /// A heartbeat writes the quorum record. The first one activates the epoch, and an asynchronous one ends the guarantee for commits.
-    pub fn set_quorum(&mut self, m: Member, listed: Members, acks: Count, same: Members, replicas: Members) {
+    pub(crate) fn set_quorum(
+        &mut self,
+        m: Member,
+        listed: Members,
+        acks: Count,
+        same: Members,
+        replicas: Members,
+    ) {
         self.heartbeat(m, self.ttl);
         self.leader = m;
         self.activated[m] = self.epoch;
@@ -253,7 +260,7 @@ impl Model {
     }
 
     /// `synchronous_standby_names` changes. While WAL senders reload it, the mixture of both settings counts as one of its own.
-    pub fn set_standbys(&mut self, m: Member, standbys: Members, needed: Count) {
+    pub(crate) fn set_standbys(&mut self, m: Member, standbys: Members, needed: Count) {
         self.standbys[m] = standbys;
         self.needed[m] = needed;
         self.rule("standbys-cover-quorum", self.quorums_intersect(m));
@@ -264,38 +271,38 @@ impl Model {
 /// PostgreSQL and its storage.
 impl Model {
     /// A primary flushes new WAL.
-    pub fn write(&mut self, m: Member, wal: Wal) {
+    pub(crate) fn write(&mut self, m: Member, wal: Wal) {
         self.assume("wal-written-on-own-timeline", wal.ends_by(self.writes[m]));
         self.flush(m, wal);
     }
 
     /// A member gets WAL by streaming, from the archive or in a backup.
-    pub fn receive(&mut self, m: Member, source: Member, wal: Wal) {
+    pub(crate) fn receive(&mut self, m: Member, source: Member, wal: Wal) {
         self.assume("wal-received-in-order", self.can_supply(source, &wal));
         self.flush(m, wal);
     }
 
     /// A data directory is lost, or is discarded for a clone, rewind or restore.
-    pub fn discard(&mut self, m: Member) {
+    pub(crate) fn discard(&mut self, m: Member) {
         self.stop(m);
         self.wal[m] = Wal::empty();
         self.same_directory = self.same_directory.without(m);
     }
 
     /// A standby tells a primary what it has flushed.
-    pub fn report(&mut self, m: Member, to: Member, wal: Wal) {
+    pub(crate) fn report(&mut self, m: Member, to: Member, wal: Wal) {
         self.assume("wal-reported-while-streaming", self.can_stream(m, to));
         self.assume("wal-flushed-on-standby", self.wal[m].includes(&wal));
         self.reported[to][m] = wal;
     }
 
     /// A primary notices that a standby has gone.
-    pub fn disconnect(&mut self, m: Member, from: Member) {
+    pub(crate) fn disconnect(&mut self, m: Member, from: Member) {
         self.reported[from][m] = Wal::empty();
     }
 
     /// A primary acknowledges the commits in `wal`. It may have been replaced since `replicas` reported them.
-    pub fn acknowledge(&mut self, m: Member, wal: Wal, replicas: Members) {
+    pub(crate) fn acknowledge(&mut self, m: Member, wal: Wal, replicas: Members) {
         self.assume("wal-commits-wait-for-standbys", self.is_satisfied(m, replicas));
         self.assume(
             "wal-commits-wait-for-reports",
@@ -328,49 +335,49 @@ impl Model {
 /// Definitions.
 impl Model {
     /// The epoch of the quorum record.
-    pub fn active(&self) -> Epoch {
+    pub(crate) fn active(&self) -> Epoch {
         self.activated[self.leader]
     }
 
-    pub fn is_activated(&self, m: Member) -> bool {
+    pub(crate) fn is_activated(&self, m: Member) -> bool {
         self.holds[m] > 0 && self.activated[m] == self.holds[m]
     }
 
-    pub fn is_sealed(&self, m: Member) -> bool {
+    pub(crate) fn is_sealed(&self, m: Member) -> bool {
         self.sealed_below[m] > self.epoch
     }
 
     /// A quorum record without standbys is not asynchronous, because only its leader is eligible.
-    pub fn is_asynchronous(&self, m: Member) -> bool {
+    pub(crate) fn is_asynchronous(&self, m: Member) -> bool {
         self.acks[m] == 0 && self.listed[m].size() > 0
     }
 
-    pub fn commits_synchronously(&self, m: Member) -> bool {
+    pub(crate) fn commits_synchronously(&self, m: Member) -> bool {
         if self.is_activated(m) { !self.is_asynchronous(m) } else { self.needed[m] > 0 }
     }
 
     /// A standby follows its upstream onto later timelines, but never onto earlier ones.
-    pub fn can_stream(&self, m: Member, from: Member) -> bool {
+    pub(crate) fn can_stream(&self, m: Member, from: Member) -> bool {
         self.follows[m] > 0 && self.follows[m] <= self.writes[from]
     }
 
     /// Whether the reports of `replicas` suffice for a commit.
-    pub fn is_satisfied(&self, m: Member, replicas: Members) -> bool {
+    pub(crate) fn is_satisfied(&self, m: Member, replicas: Members) -> bool {
         self.writes[m] > 0 && self.standbys[m].common(replicas) >= self.needed[m]
     }
 
-    pub fn can_replace(&self, electors: Members, m: Member) -> bool {
+    pub(crate) fn can_replace(&self, electors: Members, m: Member) -> bool {
         let seals = self.listed[m].common(electors);
         if self.acks[m] == 0 { seals > 0 } else { seals + self.acks[m] > self.listed[m].size() }
     }
 
-    pub fn can_prevent_election(&self, grantors: Members, m: Member) -> bool {
+    pub(crate) fn can_prevent_election(&self, grantors: Members, m: Member) -> bool {
         let grants = self.listed[m].common(grantors);
         if self.acks[m] == 0 { grants == self.listed[m].size() } else { grants >= self.acks[m] }
     }
 
     /// Whether each commit waits for `acks` listed standbys, even if all unlisted ones confirm it.
-    pub fn quorums_intersect(&self, m: Member) -> bool {
+    pub(crate) fn quorums_intersect(&self, m: Member) -> bool {
         let listed = self.standbys[m].common(self.listed[m]);
         self.blocks_commits(m)
             || !self.is_activated(m)
@@ -379,7 +386,7 @@ impl Model {
     }
 
     /// Whether a primary acknowledges nothing synchronously before its activation.
-    pub fn awaits_activation(&self, m: Member) -> bool {
+    pub(crate) fn awaits_activation(&self, m: Member) -> bool {
         self.is_activated(m) || self.needed[m] == 0 || self.blocks_commits(m)
     }
 
@@ -388,13 +395,13 @@ impl Model {
     }
 
     /// Whether a member has no seal that lacks `wal`, and cannot send one under the current quorum record.
-    pub fn keeps(&self, m: Member, wal: &Wal) -> bool {
+    pub(crate) fn keeps(&self, m: Member, wal: &Wal) -> bool {
         (!self.same_directory.has(m) || self.wal[m].includes(wal))
             && (!self.is_sealed(m) || self.sealed_wal[m].includes(wal))
     }
 
     /// WAL of an epoch after the last activation comes from a member that has it, and only after that member's earlier WAL.
-    pub fn can_supply(&self, source: Member, wal: &Wal) -> bool {
+    pub(crate) fn can_supply(&self, source: Member, wal: &Wal) -> bool {
         wal.ends_by(self.active())
             || (self.wal[source].includes(wal) && wal.includes_through(&self.wal[source], self.active()))
     }

@@ -6,17 +6,17 @@ use super::sets::{Member, Wal, all, any_set};
 /// The properties.
 impl Model {
     /// At most one member can acknowledge new commits.
-    pub fn one_writer(&self) -> bool {
+    pub(crate) fn one_writer(&self) -> bool {
         all(|a| all(|b| a == b || !self.is_writer(a) || !self.is_writer(b)))
     }
 
     /// A primary that has been replaced, even early, stops within one TTL of its last heartbeat.
-    pub fn fencing(&self) -> bool {
+    pub(crate) fn fencing(&self) -> bool {
         all(|m| m == self.holder || self.writes[m] == 0 || self.now < self.expiry[m])
     }
 
     /// The current primary has every commit that any primary has acknowledged synchronously.
-    pub fn durability(&self) -> bool {
+    pub(crate) fn durability(&self) -> bool {
         self.writes[self.holder] == 0 || self.wal[self.holder].includes(&self.acknowledged)
     }
 
@@ -31,7 +31,7 @@ impl Model {
 /// The invariants. The solver checks them, so a reader need not.
 impl Model {
     /// Implies `one_writer` and `fencing`, and needs no condition named `wal-*`.
-    pub fn lease_invariant(&self) -> bool {
+    pub(crate) fn lease_invariant(&self) -> bool {
         let holder = self.holder;
         self.active() <= self.epoch
             && (self.epoch == 0 || self.active() < self.epoch || self.leader == holder)
@@ -50,7 +50,7 @@ impl Model {
     }
 
     /// Together with `lease_invariant`, implies `durability`.
-    pub fn wal_invariant(&self) -> bool {
+    pub(crate) fn wal_invariant(&self) -> bool {
         let holder = self.holder;
         let leader = self.leader;
         let commits = &self.acknowledged;

@@ -3,48 +3,48 @@
 use crate::plan::HOSTS_MAX;
 
 /// The number of members in an execution. The proof has no such limit.
-pub const MEMBERS: usize = HOSTS_MAX as usize;
+pub(crate) const MEMBERS: usize = HOSTS_MAX as usize;
 
-pub type Member = usize;
-pub type Count = u64;
-pub type Epoch = u32;
-pub type Time = u64;
+pub(crate) type Member = usize;
+pub(crate) type Count = u64;
+pub(crate) type Epoch = u32;
+pub(crate) type Time = u64;
 
-pub fn all(holds: impl Fn(Member) -> bool) -> bool {
+pub(crate) fn all(holds: impl Fn(Member) -> bool) -> bool {
     (0..MEMBERS).all(holds)
 }
 
-pub fn any_set(holds: impl Fn(Members) -> bool) -> bool {
+pub(crate) fn any_set(holds: impl Fn(Members) -> bool) -> bool {
     (0..1 << MEMBERS).map(Members).any(holds)
 }
 
 /// A set of members, one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Members(pub u64);
+pub(crate) struct Members(pub u64);
 
 impl Members {
-    pub fn matching(holds: impl Fn(Member) -> bool) -> Members {
+    pub(crate) fn matching(holds: impl Fn(Member) -> bool) -> Members {
         (0..MEMBERS).filter(|member| holds(*member)).collect()
     }
 
-    pub fn only(member: Member) -> Members {
+    pub(crate) fn only(member: Member) -> Members {
         Members(1 << member)
     }
 
-    pub fn has(self, member: Member) -> bool {
+    pub(crate) fn has(self, member: Member) -> bool {
         self.0 >> member & 1 == 1
     }
 
-    pub fn without(self, member: Member) -> Members {
+    pub(crate) fn without(self, member: Member) -> Members {
         Members(self.0 & !(1 << member))
     }
 
-    pub fn size(self) -> Count {
+    pub(crate) fn size(self) -> Count {
         self.0.count_ones().into()
     }
 
     /// The size of the intersection.
-    pub fn common(self, other: Members) -> Count {
+    pub(crate) fn common(self, other: Members) -> Count {
         Members(self.0 & other.0).size()
     }
 }
@@ -56,35 +56,35 @@ impl FromIterator<Member> for Members {
 }
 
 /// The epoch of a timeline, and a number that tells timelines of one epoch apart.
-pub type TimelineId = (Epoch, u8);
+pub(crate) type TimelineId = (Epoch, u8);
 
 /// A set of WAL records: the last LSN of each timeline that has any, sorted by timeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wal(Vec<(TimelineId, u64)>);
+pub(crate) struct Wal(Vec<(TimelineId, u64)>);
 
 impl Wal {
-    pub fn empty() -> Wal {
+    pub(crate) fn empty() -> Wal {
         Wal::default()
     }
 
-    pub fn includes(&self, other: &Wal) -> bool {
+    pub(crate) fn includes(&self, other: &Wal) -> bool {
         self.includes_through(other, Epoch::MAX)
     }
 
     /// Whether this has the records of `other` that were written in `epoch` or before.
-    pub fn includes_through(&self, other: &Wal, epoch: Epoch) -> bool {
+    pub(crate) fn includes_through(&self, other: &Wal, epoch: Epoch) -> bool {
         let mut own = self.0.iter();
         let mut wanted = other.0.iter().take_while(|(timeline, _)| timeline.0 <= epoch);
         wanted.all(|(timeline, end)| own.any(|(found, reached)| found == timeline && reached >= end))
     }
 
     /// Whether no record was written after `epoch`.
-    pub fn ends_by(&self, epoch: Epoch) -> bool {
+    pub(crate) fn ends_by(&self, epoch: Epoch) -> bool {
         self.0.last().is_none_or(|(timeline, _)| timeline.0 <= epoch)
     }
 
     /// The union.
-    pub fn merge(&self, other: &Wal) -> Wal {
+    pub(crate) fn merge(&self, other: &Wal) -> Wal {
         if other.includes(self) { other.clone() } else { self.0.iter().chain(&other.0).copied().collect() }
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 const CONFIG_LABEL: &str = "configuration";
 
 /// The label of an input's kind, for transition counts and the state machine page.
-pub fn input_label(input: &Input) -> &'static str {
+pub(crate) fn input_label(input: &Input) -> &'static str {
     match input {
         Input::Wake => "timer",
         Input::Watch(WatchEvent::Changed(..)) => "watch event",
@@ -47,7 +47,7 @@ pub fn input_label(input: &Input) -> &'static str {
 }
 
 /// The label of an effect's kind, for the model checker's coverage report.
-pub fn effect_label(effect: &Output) -> &'static str {
+pub(crate) fn effect_label(effect: &Output) -> &'static str {
     match effect {
         Output::Store { request: Request::Read, .. } => "read",
         Output::Store { request: Request::Transact(_), .. } => "write",
@@ -207,7 +207,7 @@ impl World {
     }
 
     /// Executes a node's effects.
-    pub fn execute_effects(&mut self, host: HostId, effects: Vec<Output>, output: &mut StepOutput) {
+    pub(crate) fn execute_effects(&mut self, host: HostId, effects: Vec<Output>, output: &mut StepOutput) {
         let sends_request = effects.iter().any(|effect| matches!(effect, Output::Store { .. }));
         output.effects.extend(effects.iter().map(effect_label));
         for effect in effects {

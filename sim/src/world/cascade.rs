@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 impl Setup {
     /// The host that this host's `replicatefrom` tag names.
-    pub fn replicates_from(&self, host: HostId) -> Option<HostId> {
+    pub(crate) fn replicates_from(&self, host: HostId) -> Option<HostId> {
         match self.name(host).as_str().as_bytes() {
             [.., b'<', upstream] => Some(upstream - b'a'),
             _ => None,

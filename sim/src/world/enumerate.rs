@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Whether this state is past the model's highest epoch.
-    pub fn exceeds_epoch_bound(&self) -> bool {
+    pub(crate) fn exceeds_epoch_bound(&self) -> bool {
         self.epoch().0 > self.setup.bounds.epoch_max
             || self.record.promotions.keys().next_back().is_some_and(|e| e.0 > self.setup.bounds.epoch_max)
     }

@@ -11,14 +11,14 @@ use primacy_core::{
 use std::sync::Arc;
 
 /// Three hosts, nothing running.
-pub fn empty() -> World {
+pub(crate) fn empty() -> World {
     let configs = ["a", "b", "c"].map(|name| Arc::new(Config::new(name.into(), Span::secs(5))));
     let bounds = Bounds::default();
     World::new(Arc::new(Setup { configs: configs.to_vec(), instant: true, outside: false, bounds }))
 }
 
 /// A world in which host 0 is the primary of epoch 1 and holds the lease.
-pub fn with_primary() -> World {
+pub(crate) fn with_primary() -> World {
     let mut world = empty();
     writable(&mut world, 0, 1);
     lease_record(&mut world, 1, "a");
@@ -26,7 +26,7 @@ pub fn with_primary() -> World {
 }
 
 /// Makes a host writable on this timeline.
-pub fn writable(world: &mut World, host: u8, epoch: u32) {
+pub(crate) fn writable(world: &mut World, host: u8, epoch: u32) {
     let timelines = vec![Timeline { epoch: Epoch(epoch), by: host, start: Lsn(0) }];
     let machine = world.host(host);
     machine.postgres.data = Some(Data { timelines, ..Data::new(host) });
@@ -34,7 +34,7 @@ pub fn writable(world: &mut World, host: u8, epoch: u32) {
 }
 
 /// Records an activated, checkpointed timeline of host 0 as the latest one.
-pub fn epoch(world: &mut World, number: u32, fork: Option<Position>) {
+pub(crate) fn epoch(world: &mut World, number: u32, fork: Option<Position>) {
     let (epoch, leader) = (Epoch(number), Name::from("a"));
     let fork = Some(fork.unwrap_or_default());
     let start = fork.map_or(Lsn(0), |fork| fork.lsn);
@@ -49,7 +49,7 @@ pub fn epoch(world: &mut World, number: u32, fork: Option<Position>) {
 }
 
 /// Writes a lease record and a heartbeat to the store.
-pub fn lease_record(world: &mut World, epoch: u32, leader: &str) {
+pub(crate) fn lease_record(world: &mut World, epoch: u32, leader: &str) {
     let epoch = Epoch(epoch);
     let lease = LeaseRecord {
         machine: MachineId(0),

@@ -63,7 +63,7 @@ impl GhostState {
 
     /// Whether some synchronous commits may legitimately be lost now: storage lost writes, the store was rolled back,
     /// or an operator accepted data loss.
-    pub fn loss_is_excused(&self) -> bool {
+    pub(crate) fn loss_is_excused(&self) -> bool {
         self.forgetful || self.may_elect_any_member()
     }
 

@@ -210,7 +210,7 @@ impl Host {
     }
 
     /// Whether the host has power and is not suspended.
-    pub fn awake(&self) -> bool {
+    pub(crate) fn awake(&self) -> bool {
         self.up && !self.suspended
     }
 

@@ -18,15 +18,9 @@ impl World {
         self.store.view.lease.as_deref()
     }
 
-    /// Whether this member was the leader when an operator broke an assumption, so that it may have been replaced without its knowledge.
-    pub fn is_unknowingly_replaced(&self, me: &Name, epoch: Epoch) -> bool {
-        let overruled = self.record.overruled.as_ref();
-        overruled.is_some_and(|(leader, lost, until)| leader == me && *lost == epoch && self.now < *until)
-    }
-
     /// Whether this leader was replaced before its lease expired and may be writable until its kill deadline.
     /// That is safe only in synchronous mode: its commits block, because the standbys have sealed their WAL.
-    pub fn is_replaced_early(&self, me: &Name, epoch: Epoch) -> bool {
+    pub(crate) fn is_replaced_early(&self, me: &Name, epoch: Epoch) -> bool {
         let host = self.record.outvoted.filter(|(_, lost)| epoch <= *lost).and_then(|_| self.setup.host(me));
         let Some(host) = host.filter(|host| self.record.is_outvoted(*host, epoch)) else { return false };
         let machine = &self.hosts[usize::from(host)];

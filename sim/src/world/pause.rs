@@ -22,7 +22,7 @@ impl World {
     }
 
     /// Whether the store holds a lease that never expires, as it does in maintenance mode.
-    pub fn has_non_expiring_lease(&self) -> bool {
+    pub(crate) fn has_non_expiring_lease(&self) -> bool {
         let lease = self.store.view.lease.as_ref();
         lease.is_some_and(|lease| lease.ttl == FOREVER && lease.released.is_none())
     }

@@ -104,11 +104,11 @@ pub struct Timeline {
 }
 
 /// Added to the host number in [`Timeline::by`] to mark a manual promotion.
-pub const BY_HAND: HostId = 100;
+pub(crate) const BY_HAND: HostId = 100;
 
 impl Timeline {
     /// Whether a manual promotion created this timeline.
-    pub fn is_by_hand(&self) -> bool {
+    pub(crate) fn is_by_hand(&self) -> bool {
         self.by >= BY_HAND
     }
 }
@@ -182,7 +182,7 @@ impl Data {
     /// Whether PostgreSQL would let a standby with this data stream from `source`: the source's history must
     /// contain the standby's timeline and not leave it before the standby's end of WAL. PostgreSQL compares
     /// only timeline IDs.
-    pub fn can_stream_from(&self, source: &Data) -> bool {
+    pub(crate) fn can_stream_from(&self, source: &Data) -> bool {
         let own = self.position().epoch;
         let Some(at) = source.timelines.iter().position(|t| t.epoch == own) else { return false };
         if self.end < source.kept_from {
@@ -238,7 +238,7 @@ impl Postgres {
 
     /// Whether the server last ran as a synchronous primary, according to its configuration files. Standbys
     /// may still rely on that.
-    pub fn was_sync_primary(&self) -> bool {
+    pub(crate) fn was_sync_primary(&self) -> bool {
         self.acks.needed > 0 && self.data.as_ref().is_some_and(|data| !data.signal)
     }
 

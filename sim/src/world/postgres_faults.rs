@@ -204,7 +204,7 @@ impl Postgres {
     }
 
     /// The reason why a start would fail now, if any.
-    pub fn start_failure(&self) -> Option<Failure> {
+    pub(crate) fn start_failure(&self) -> Option<Failure> {
         let why = [(self.full, "the disk is full"), (self.refuses, "PostgreSQL refuses its settings")];
         why.into_iter().find_map(|(holds, why)| holds.then(|| Failure::Other(why.into())))
     }

@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Whether a running node reports that the store was rolled back.
-    pub fn store_rollback_detected(&self) -> bool {
+    pub(crate) fn store_rollback_detected(&self) -> bool {
         let why = |node: &Node| matches!(node.needs_operator(), Some(NeedsOperator::StoreWentBack { .. }));
         self.hosts.iter().any(|machine| machine.running().is_some_and(why))
     }
@@ -111,7 +111,7 @@ impl World {
 
     /// Whether the store was rolled back and manual promotions have left no data directory with a known
     /// lineage to rebuild it from.
-    pub fn is_beyond_rebuilding(&self) -> bool {
+    pub(crate) fn is_beyond_rebuilding(&self) -> bool {
         let is_manual = |machine: &super::host::Host| {
             let data = machine.postgres.data.as_ref();
             data.is_some_and(|data| data.timelines.iter().any(Timeline::is_by_hand))

@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Whether the configuration in the store asks for a standby cluster.
-    pub fn wants_standby_cluster(&self) -> bool {
+    pub(crate) fn wants_standby_cluster(&self) -> bool {
         self.remote().is_some_and(|remote| remote.trusting)
     }
 

@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// Deletes the Patroni-compatible leader key. Returns the write, or `None` if the key was absent.
-    pub fn drop_leader(&mut self) -> Option<(Revision, Vec<Record>)> {
+    pub(crate) fn drop_leader(&mut self) -> Option<(Revision, Vec<Record>)> {
         self.view.leader.as_ref().and_then(|leader| leader.name.as_ref())?;
         let records = vec![Record::Leader(Leader { name: None })];
         Some((self.write(&records), records))

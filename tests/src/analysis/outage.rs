@@ -32,7 +32,7 @@ impl Gap {
     }
 
     /// The seconds of the gap that lie outside `stalls`, which do not overlap each other.
-    pub fn seconds_outside(self, stalls: &[Range<Timestamp>]) -> Option<f64> {
+    pub(crate) fn seconds_outside(self, stalls: &[Range<Timestamp>]) -> Option<f64> {
         let to = self.to?;
         let shared = |stall: &Range<Timestamp>| stall.end.min(to).since(stall.start.max(self.from));
         Some(to.since(self.from) - stalls.iter().map(|stall| shared(stall).max(0.0)).sum::<f64>())

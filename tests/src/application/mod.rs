@@ -25,7 +25,7 @@ use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
 /// The Java command for the programs in `tests/drivers`. Its optimizing compiler would compete with the cluster for CPU time.
-pub const JAVA: &str = "java -XX:TieredStopAtLevel=1 -XX:-UsePerfData";
+pub(crate) const JAVA: &str = "java -XX:TieredStopAtLevel=1 -XX:-UsePerfData";
 
 /// The applications' login, as arguments of `env`.
 pub const LOGIN: &str = "--unset=PGCONNECT_TIMEOUT PGDATABASE=postgres PGUSER=app PGPASSWORD=app";
@@ -53,7 +53,7 @@ pub fn install(cluster: &Cluster) -> Result<()> {
 }
 
 /// Like [`install`] for psycopg alone, which then comes from Debian.
-pub fn install_psycopg(cluster: &Cluster) -> Result<()> {
+pub(crate) fn install_psycopg(cluster: &Cluster) -> Result<()> {
     packages::install_for(&[
         Requirement {
             package: "python3-psycopg",
@@ -70,7 +70,7 @@ pub fn install_psycopg(cluster: &Cluster) -> Result<()> {
 }
 
 /// Creates the applications' role and table, unless they exist.
-pub fn create_schema(primary: &Node) -> Result<()> {
+pub(crate) fn create_schema(primary: &Node) -> Result<()> {
     if primary.sql("SELECT to_regrole('app')")?.is_empty() {
         primary.sql(
             "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE application (id uuid); GRANT ALL ON application TO app",
@@ -118,7 +118,7 @@ pub struct Report {
 
 impl Application {
     /// Starts each driver on each route that it supports, and waits for their first rows. An insert takes `query_seconds`.
-    pub fn start_all(
+    pub(crate) fn start_all(
         cluster: &Cluster,
         drivers: &[Driver],
         routes: &[Route],
@@ -196,7 +196,7 @@ impl Application {
     }
 
     /// Excludes earlier pauses, such as those while other programs started, from the outage.
-    pub fn start_measuring(&mut self) {
+    pub(crate) fn start_measuring(&mut self) {
         self.measured_from = self.latest_seconds();
     }
 
@@ -222,7 +222,7 @@ impl Application {
     }
 
     /// Waits until another host than `old` acknowledges the rows.
-    pub fn wait_moved_from(&self, old: Host) -> Result<()> {
+    pub(crate) fn wait_moved_from(&self, old: Host) -> Result<()> {
         self.wait_latest("a row on the new primary", |commit| commit.server != old.address())
     }
 

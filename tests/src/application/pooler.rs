@@ -49,10 +49,10 @@ pub(crate) struct PoolerHost {
 
 impl PoolerHost {
     /// The pooled port.
-    pub const PORT: u16 = 5003;
+    pub(crate) const PORT: u16 = 5003;
 
     /// Sets up the host of `shell` with the installed PgBouncer or the given one, and starts the proxy in place of systemd.
-    pub fn start(
+    pub(crate) fn start(
         cluster: &Cluster,
         shell: Shell,
         member: &Node,
@@ -80,7 +80,7 @@ impl PoolerHost {
     }
 
     /// Runs the command that `primacy token --pooler` prints, with further `options`, and with the token on its input.
-    pub fn set_up(shell: &Shell, agent: &Path, member: &Node, options: &str) -> Result<Output> {
+    pub(crate) fn set_up(shell: &Shell, agent: &Path, member: &Node, options: &str) -> Result<Output> {
         let Invitation { command, token } = retry("a token for a pooler", TIMEOUT, || {
             let text = member.cli(&["token", "--pooler", "-o", "json"])?.checked()?;
             Ok(serde_json::from_str(&text[text.find('{').context("no JSON")?..])?)
@@ -91,12 +91,12 @@ impl PoolerHost {
     }
 
     /// Fetches the current CA certificates and key, as during a rotation.
-    pub fn renew(&self, member: &Node) -> Result<()> {
+    pub(crate) fn renew(&self, member: &Node) -> Result<()> {
         PoolerHost::set_up(&self.shell, &self.agent, member, "--update-ca")?.checked().map(drop)
     }
 
     /// Adds `lines` to the section `proxy.pooler`, and starts the proxy again.
-    pub fn restart_with(&mut self, lines: &str) -> Result<()> {
+    pub(crate) fn restart_with(&mut self, lines: &str) -> Result<()> {
         self.add_settings(lines)?;
         self.proxy.signal("TERM")?;
         retry("the proxy exits", TIMEOUT, || {
@@ -107,14 +107,14 @@ impl PoolerHost {
     }
 
     /// Adds `lines` to the section `proxy.pooler`, which is the last one.
-    pub fn add_settings(&self, lines: &str) -> Result<()> {
+    pub(crate) fn add_settings(&self, lines: &str) -> Result<()> {
         let file = self.shell.home().join(FILE);
         let added: String = lines.lines().map(|line| format!("    {line}\n")).collect();
         Ok(fs::write(&file, fs::read_to_string(&file)? + &added)?)
     }
 
     /// Runs `statements` in one session through the pooler, as the role `app` unless `login` names another.
-    pub fn spawn_sql(&self, login: &str, statements: &[&str]) -> Result<Job> {
+    pub(crate) fn spawn_sql(&self, login: &str, statements: &[&str]) -> Result<Job> {
         let conninfo = format!("{} dbname=postgres user=app password=app {login}", self.pooled.libpq);
         let mut words = vec!["psql", "-XAtqw", "-vON_ERROR_STOP=1", &conninfo];
         words.extend(statements.iter().flat_map(|statement| ["-c", statement]));
@@ -122,19 +122,19 @@ impl PoolerHost {
     }
 
     /// The result of one statement.
-    pub fn sql(&self, login: &str, statement: &str) -> Result<String> {
+    pub(crate) fn sql(&self, login: &str, statement: &str) -> Result<String> {
         self.spawn_sql(login, &[statement])?.wait(TIMEOUT)?.checked()
     }
 
     /// Commits 50 transactions per second through the pooler until one fails, after which the job ends.
-    pub fn spawn_writer(&self) -> Result<Job> {
+    pub(crate) fn spawn_writer(&self) -> Result<Job> {
         fs::write(self.shell.home().join("writer.sql"), "BEGIN;\nSELECT txid_current();\nCOMMIT;\n")?;
         let command = format!("env {LOGIN} pgbench -n -c1 -R50 -T100000 -f writer.sql");
         self.shell.spawn(&command.split(' ').chain([self.pooled.libpq.as_str()]).collect::<Vec<_>>())
     }
 
     /// The sum of the samples of `primacy_proxy_NAME`.
-    pub fn metric(&self, name: &str) -> Result<u64> {
+    pub(crate) fn metric(&self, name: &str) -> Result<u64> {
         let page = self.shell.run(&["curl", "-fsS", "http://127.0.0.1:5002/metrics"])?;
         let samples = page.lines().filter(|line| line.starts_with(&format!("primacy_proxy_{name}{{")));
         samples.map(|line| Ok(line.rsplit(' ').next().unwrap_or_default().parse::<u64>()?)).sum()

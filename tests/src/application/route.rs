@@ -49,7 +49,7 @@ impl Route {
 
     /// Limits the time for which pgJDBC waits for a result.
     #[must_use]
-    pub fn with_socket_timeout(self) -> Route {
+    pub(crate) fn with_socket_timeout(self) -> Route {
         Route { jdbc: self.jdbc + "&socketTimeout=10", jdbc_note: ", with `socketTimeout`".into(), ..self }
     }
 
@@ -62,7 +62,7 @@ impl Route {
     }
 
     /// Shortens the TCP timeouts of the whole client host for pgJDBC.
-    pub fn with_sysctls(self, cluster: &Cluster) -> Result<Route> {
+    pub(crate) fn with_sysctls(self, cluster: &Cluster) -> Result<Route> {
         let script = JDBC_SYSCTLS.map(|(name, value)| format!("echo {value} > /proc/sys/net/ipv4/{name}"));
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", cluster.lab().namespace(CLIENT)?.display()));

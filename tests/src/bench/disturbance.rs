@@ -25,7 +25,7 @@ const SCALE: u32 = 4;
 
 /// The options of the benchmark.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// Measures one system only.
     #[arg(long)]
     system: Option<System>,
@@ -54,7 +54,7 @@ struct Outcome {
 }
 
 /// Prints the table, and returns whether Primacy kept its primary and all sessions in every run.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(super) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     let (mut rows, mut conditions, mut passed) = (Vec::new(), Vec::new(), true);
     for &system in System::value_variants() {
         if arguments.system.is_some_and(|only| only != system) {

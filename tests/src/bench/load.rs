@@ -10,31 +10,31 @@ use crate::lab::shell::{Job, retry};
 use crate::network::{Host, NODES};
 
 /// The role of all benchmark clients. It is no superuser, because Primacy admits those earlier than applications.
-pub const ROLE: &str = "bench";
+pub(super) const ROLE: &str = "bench";
 
 /// Seconds within which a cluster must become healthy, which can include a re-clone.
-pub const RECOVERY_TIMEOUT: u64 = 300;
+pub(super) const RECOVERY_TIMEOUT: u64 = 300;
 
 /// Waits for the bootstrap, and creates the clients' role.
-pub fn create_role(cluster: &Cluster) -> Result<()> {
+pub(crate) fn create_role(cluster: &Cluster) -> Result<()> {
     let statement = format!("CREATE ROLE {ROLE} LOGIN; GRANT ALL ON SCHEMA public TO {ROLE}");
     cluster.node(wait_caught_up(cluster)?).query(&statement).map(drop)
 }
 
 /// Creates pgbench's tables.
-pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
+pub(crate) fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
     let (address, scale) = (wait_caught_up(cluster)?.address(), scale.to_string());
     let pgbench = ["pgbench", "-iq", "-I", "dtGvp", "-s", &scale, "-h", &address, "-U", ROLE, "postgres"];
     cluster.client().spawn(&pgbench)?.wait(3_600)?.checked().context("pgbench -i").map(drop)
 }
 
 /// Starts pgbench on the client host, against `host`.
-pub fn pgbench(cluster: &Cluster, host: Host, arguments: &str) -> Result<Job> {
+pub(super) fn pgbench(cluster: &Cluster, host: Host, arguments: &str) -> Result<Job> {
     pgbench_with(cluster, host, "prefer", arguments)
 }
 
 /// Like [`pgbench`], with libpq's `sslmode`.
-pub fn pgbench_with(cluster: &Cluster, host: Host, sslmode: &str, arguments: &str) -> Result<Job> {
+pub(crate) fn pgbench_with(cluster: &Cluster, host: Host, sslmode: &str, arguments: &str) -> Result<Job> {
     // In its own session, pgbench does not take the CPU share of the measuring threads. A login can take long under overload.
     let command = format!(
         "setsid env PGCONNECT_TIMEOUT=0 PGSSLMODE={sslmode} pgbench -n -h {} -U {ROLE} {arguments} postgres",
@@ -44,7 +44,7 @@ pub fn pgbench_with(cluster: &Cluster, host: Host, sslmode: &str, arguments: &st
 }
 
 /// Returns the primary if both standbys stream from it and are in the quorum, for PostgreSQL and for the agents.
-pub fn quorum_primary(cluster: &Cluster) -> Result<Host> {
+pub(super) fn quorum_primary(cluster: &Cluster) -> Result<Host> {
     let is_ok = |host, path| cluster.node(host).is_ok_for_client(path, Duration::from_secs(5));
     let primaries: Vec<Host> = NODES.into_iter().filter(|host| is_ok(*host, "/primary")).collect();
     let [primary] = primaries[..] else { bail!("{} members report the primary role", primaries.len()) };
@@ -58,7 +58,7 @@ pub fn quorum_primary(cluster: &Cluster) -> Result<Host> {
 }
 
 /// Waits for a [`quorum_primary`] whose standbys have replayed all WAL, and returns it.
-pub fn wait_caught_up(cluster: &Cluster) -> Result<Host> {
+pub(crate) fn wait_caught_up(cluster: &Cluster) -> Result<Host> {
     retry("a healthy cluster", RECOVERY_TIMEOUT, || {
         let primary = quorum_primary(cluster)?;
         let behind = "SELECT application_name FROM pg_stat_replication \
@@ -70,7 +70,7 @@ pub fn wait_caught_up(cluster: &Cluster) -> Result<Host> {
 }
 
 /// Opens a session, which ends with the client or with the runtime.
-pub async fn connect(host: Host, user: &str) -> Result<Client, tokio_postgres::Error> {
+pub(super) async fn connect(host: Host, user: &str) -> Result<Client, tokio_postgres::Error> {
     let mut config = Config::new();
     config.host(host.address()).user(user).dbname("postgres").application_name("lab");
     let (client, connection) = config.connect(NoTls).await?;

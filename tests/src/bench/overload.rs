@@ -37,7 +37,7 @@ const PRIMARY_STOPS: [&str; 7] = [
 
 /// The options of the overload test.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// The duration of the overload.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
@@ -56,7 +56,7 @@ pub struct Arguments {
 }
 
 /// Overloads a new cluster and prints a table. Returns whether the primary kept its role and every load ran.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(super) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     let setup = Setup {
         system: System::Primacy,
         overrides: &options.dynamic,

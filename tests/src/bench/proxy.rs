@@ -32,7 +32,7 @@ const RESULT: &[u8] = &[b'D'; 16_000];
 
 /// The arguments of `cargo lab bench proxy`.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// Duration of each pgbench run, in seconds.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
@@ -69,7 +69,7 @@ struct Sample {
 ///
 /// # Errors
 /// Fails if a server does not start, or if a transaction or an idle session fails.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(super) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     packages::install_for(&[Requirement { package: "haproxy", program: "haproxy" }])?;
     let idle = sessions_within_file_limit(arguments.idle)?;
     let cluster = Cluster::new(options)?;

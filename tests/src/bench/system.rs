@@ -22,7 +22,7 @@ use crate::system::stores::Store;
 /// A program that manages PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum System {
+pub(super) enum System {
     /// The agent under test.
     Primacy,
     /// Patroni, from PyPI.
@@ -31,7 +31,7 @@ pub enum System {
 
 impl System {
     /// The name in tables.
-    pub fn title(self) -> &'static str {
+    pub(super) fn title(self) -> &'static str {
         match self {
             System::Primacy => "Primacy",
             System::Patroni => "Patroni",
@@ -39,7 +39,7 @@ impl System {
     }
 
     /// The time after which a cluster that has become healthy fails over at full speed.
-    pub fn settling_time(self) -> Duration {
+    pub(crate) fn settling_time(self) -> Duration {
         match self {
             // There is no early failover for 10 s after a promotion.
             System::Primacy => Duration::from_secs(10),
@@ -50,7 +50,7 @@ impl System {
 }
 
 /// The configuration of a cluster.
-pub struct Setup<'a> {
+pub(super) struct Setup<'a> {
     /// The system to install.
     pub system: System,
     /// Further keys of the dynamic configuration.
@@ -67,7 +67,7 @@ pub struct Setup<'a> {
 
 impl Setup<'_> {
     /// The dynamic configuration, apart from its `postgresql` section.
-    pub fn settings(&self) -> Value {
+    pub(super) fn settings(&self) -> Value {
         let mut settings = match self.system {
             System::Primacy => json!({}),
             // The lowest values that Patroni accepts. With the last one, it fails over at once after a crash.
@@ -83,7 +83,7 @@ impl Setup<'_> {
     }
 
     /// Starts a lab and the system's agents. Returns the cluster, and the system's name and version.
-    pub fn start(&self, options: &Options) -> Result<(Cluster, String)> {
+    pub(super) fn start(&self, options: &Options) -> Result<(Cluster, String)> {
         ensure!(
             !options.etcd.is_managed,
             "each benchmark chooses how etcd runs; remove --managed-etcd and --init"

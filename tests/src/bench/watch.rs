@@ -15,7 +15,7 @@ use crate::system::time::Timestamp;
 
 /// A write or a deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub(super) struct Change {
     /// The time at which the watch reported it.
     pub at: Timestamp,
     /// The new value; `None` for a deletion.
@@ -23,14 +23,14 @@ pub struct Change {
 }
 
 /// A running watch.
-pub struct Watch {
+pub(super) struct Watch {
     stream: TcpStream,
     reader: JoinHandle<Vec<Change>>,
 }
 
 impl Watch {
     /// Watches `key` on the etcd member of `host`. Every change after this call is recorded.
-    pub fn start(etcd: &Etcd, host: Host, key: &str) -> Result<Watch> {
+    pub(super) fn start(etcd: &Etcd, host: Host, key: &str) -> Result<Watch> {
         let mut stream = etcd.block_on(async { TcpStream::connect((host.address(), 2379)) })??;
         let body = json!({ "create_request": { "key": BASE64_STANDARD.encode(key) } }).to_string();
         // With HTTP/1.0 the response is not chunked, and each message is one line.
@@ -49,7 +49,7 @@ impl Watch {
     }
 
     /// Ends the watch, and returns the changes in order.
-    pub fn finish(self) -> Result<Vec<Change>> {
+    pub(super) fn finish(self) -> Result<Vec<Change>> {
         ensure!(!self.reader.is_finished(), "etcd closed the watch early");
         self.stream.shutdown(Shutdown::Both)?;
         self.reader.join().ok().context("the watch panicked")

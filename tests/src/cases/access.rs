@@ -8,7 +8,7 @@ use super::procedures::ledger::Ledger;
 use crate::cases::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("security-revocation", revocation),
     Case::full("security-joining", joining),
     Case::full("security-exposure", exposure),
@@ -18,7 +18,7 @@ pub const CASES: &[Case] = &[
 ];
 
 /// A revocation outlasts an older copy of its key, and `primacy remove`.
-pub fn revocation(cluster: &Cluster) -> Result<()> {
+pub(super) fn revocation(cluster: &Cluster) -> Result<()> {
     let (_, [a, b]) = start(cluster, false)?;
     let forget = || deployment::etcdctl(&a, &["del", "/service/main/primacy/tokens"])?.checked();
     let first = deployment::token(&a)?;
@@ -46,7 +46,7 @@ pub fn revocation(cluster: &Cluster) -> Result<()> {
 }
 
 /// The printed command has no token, a witness gets no password that it does not need, and a refused handshake is explained.
-pub fn joining(cluster: &Cluster) -> Result<()> {
+pub(super) fn joining(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = start(cluster, false)?;
     let [_, witness, c] = cluster.nodes();
     let pooler = json!({"hosts": ["127.0.0.1:6432"], "username": "admin", "password": "CANARY"});
@@ -73,7 +73,7 @@ pub fn joining(cluster: &Cluster) -> Result<()> {
 }
 
 /// Secrets in the dynamic configuration, and a CA that also issues the certificates of applications.
-pub fn exposure(cluster: &Cluster) -> Result<()> {
+pub(super) fn exposure(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = start(cluster, false)?;
     let ldap =
         "hostssl all nobody all ldap ldapserver=127.0.0.1 ldapbasedn=x ldapbinddn=x ldapbindpasswd=CANARY";
@@ -108,7 +108,7 @@ pub fn exposure(cluster: &Cluster) -> Result<()> {
 }
 
 /// In a new cluster, neither the clients of a proxy nor the certificates of the applications' CA get a member's access.
-pub fn defaults(cluster: &Cluster) -> Result<()> {
+pub(super) fn defaults(cluster: &Cluster) -> Result<()> {
     const KEY: &str = "primacy.require_proxy_source";
     let (_, [a, b]) = start(cluster, false)?;
     a.sh("openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=app -keyout app.key -out app.crt")?;
@@ -134,7 +134,7 @@ pub fn defaults(cluster: &Cluster) -> Result<()> {
 }
 
 /// Clients without credentials cannot fill the log, or keep an operator's request out of it.
-pub fn anonymous_log(cluster: &Cluster) -> Result<()> {
+pub(crate) fn anonymous_log(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = start(cluster, false)?;
     ensure!(request(&a, "/join?[1-500]", &["-d", "{"])?.0 == 400);
     a.sh("mv tls/ca.key tls/moved.key")?;
@@ -148,7 +148,7 @@ pub fn anonymous_log(cluster: &Cluster) -> Result<()> {
 }
 
 /// With only an allowlist, which names no member, the leader gets grants and a client with the nonce does not.
-pub fn failsafe(cluster: &Cluster) -> Result<()> {
+pub(super) fn failsafe(cluster: &Cluster) -> Result<()> {
     cluster.configure(json!({"restapi": {"allowlist": ["127.0.0.200"], "authentication": null}}));
     cluster.dcs(json!({"ttl": 20}));
     let [primary, standby] = cluster.start()?;

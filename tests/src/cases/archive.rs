@@ -15,7 +15,7 @@ use crate::lab::backup::Archive;
 use crate::lab::shell::wait_until;
 use crate::system::released;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("archive-lost-primary", lost_primary),
     Case::full("archive-switchovers", switchovers),
     Case::full("archive-rewind", |cluster| former_primary(cluster, false)),

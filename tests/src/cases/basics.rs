@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::harness::{Case, Cluster, Tool};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("crash-and-rejoin", crash_and_rejoin),
     Case::full("restore-cp", |cluster| restore(cluster, Tool::Cp)),
     Case::full("restore-pgbackrest", |cluster| restore(cluster, Tool::PgBackRest)),

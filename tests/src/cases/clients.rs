@@ -13,7 +13,7 @@ use crate::network::CLIENT;
 use crate::system::command::capture;
 use crate::system::paths;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("client-file", client_file),
     Case::full("list-without-etcd", list_without_etcd),
     Case::full("vip-manager", vip_manager),

@@ -8,7 +8,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use super::storage::mounts::as_root;
 use crate::network::Rule;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("cancelled-commit", cancelled_commit),
     Case::full("commit-library-missing", missing_library),
 ];

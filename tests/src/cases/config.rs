@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Node, Shell, TIMEOUT, wait_until};
 use crate::lab::shell::retry;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("members-only-access", members_only_access),
     Case::quick("refused-keys", refused_keys),
     Case::full("adopt-changes-nothing", adopt_changes_nothing),

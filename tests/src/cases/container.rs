@@ -11,7 +11,8 @@ use crate::system::command::ChildGuard;
 use crate::system::processes::Target::{Agent, Guard};
 use crate::system::processes::{Process, children_of, of_host};
 
-pub const CASES: &[Case] = &[Case::quick("container-pid-1", pid_1), Case::full("container-crashes", crashes)];
+pub(crate) const CASES: &[Case] =
+    &[Case::quick("container-pid-1", pid_1), Case::full("container-crashes", crashes)];
 
 /// A PID namespace with a node's network, whose first process is the agent.
 struct Container {

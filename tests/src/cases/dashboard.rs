@@ -7,7 +7,7 @@ mod views;
 
 use super::harness::Case;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("dashboard-failover", views::failover),
     Case::full("dashboard-outages", views::outages),
     Case::full("dashboard-backups", views::backups),

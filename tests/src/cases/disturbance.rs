@@ -12,7 +12,7 @@ use super::proxy_sessions::{READ_WRITE, conninfo, start_proxy};
 use crate::faults::disturbance::Disturbance;
 use crate::network::Rule;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("disturbance-switch", |cluster| keeps_sessions(cluster, "quorum", &[Disturbance::Switch])),
     Case::full("disturbance-snapshot", |cluster| keeps_sessions(cluster, "quorum", &[Disturbance::Snapshot])),
     Case::full("disturbance-asynchronous", |cluster| {

@@ -9,7 +9,7 @@ use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, Tool, wa
 use crate::network::{Action, CLIENT, Peer, Rule};
 use crate::system::packages::{self, Requirement};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("doctor-fresh", fresh),
     Case::full("doctor-cluster", cluster_findings),
     Case::full("doctor-storage", storage_findings),

@@ -22,7 +22,7 @@ use crate::application::{self, Application, Driver, JAVA, LOGIN, Route};
 use crate::network::{Action, CLIENT, Peer, Rule};
 use crate::system::drivers::{CLASS_PATH, PYTHON};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("drivers-cancel", cancel),
     Case::full("drivers-cancelled-commits", cancelled_commits),
     Case::full("drivers-hold", hold_and_reconnect),

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use crate::system::processes::{Signal, Target};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("frozen-without-quorum", frozen_without_quorum),
     Case::full("frozen-async", |cluster| frozen(cluster, "off")),
     Case::full("frozen-sync", |cluster| frozen(cluster, "on")),

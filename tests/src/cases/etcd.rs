@@ -15,7 +15,7 @@ use super::harness::{Case, Cluster, Job, TIMEOUT, wait_until};
 use crate::client::in_namespace;
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("etcd-slow", slow),
     Case::full("etcd-slow-tls-auth", slow_with_tls_and_auth),
     Case::full("etcd-v2-keyspace", v2_keyspace),

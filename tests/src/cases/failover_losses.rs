@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::network::{Action, Peer, Rule};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
     Case::quick("crash-delivers-unsent-wal", crash_delivers_unsent_wal),
     Case::full("crash-then-exit", crash_then_exit),

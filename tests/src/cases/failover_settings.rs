@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("handover-priority", handover_priority),
     Case::full("shutdown-awaits-standby", shutdown_awaits_standby),
     Case::full("crash-fails-over", crash_fails_over),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::harness::{Case, Cluster, Node};
 use crate::system::{paths, released};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("newer-format", newer_format),
     Case::quick("version-1-files", version_1_files),
     Case::full("stored-files", stored_files),

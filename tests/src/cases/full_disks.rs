@@ -15,7 +15,7 @@ use crate::cases::slots::{has_failover_slots, logical, wait_health};
 use crate::cases::storage::mounts::{as_root, leave_free, mount_ext4};
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("full-disks-drop", dropping),
     Case::full("full-disks-standbys", standbys_and_wal),
     Case::full("full-disks-primary-lost", losing_the_primary),
@@ -111,7 +111,7 @@ fn check(ledger: &Ledger, nodes: &[Node], primary: &Node, timeline: u32) -> Resu
 }
 
 /// A growing table fills all volumes, that of a standby first. The table is dropped.
-pub fn dropping(cluster: &Cluster) -> Result<()> {
+pub(super) fn dropping(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, ext4, [300, 260, 290])?;
     let [a, b, _] = &nodes;
     expect(a, &[("warning host.disk h1", "enlarge")])?;
@@ -130,7 +130,7 @@ pub fn dropping(cluster: &Cluster) -> Result<()> {
 }
 
 /// One statement fills all volumes at full speed, and then the primary is lost. A full standby replaces it.
-pub fn losing_the_primary(cluster: &Cluster) -> Result<()> {
+pub(crate) fn losing_the_primary(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, ext4, [400; 3])?;
     let [a, b, c] = &nodes;
     let load = format!("{INSERT} a, generate_series(1, 1000) b");
@@ -149,7 +149,7 @@ pub fn losing_the_primary(cluster: &Cluster) -> Result<()> {
 }
 
 /// Only the standbys are short of space. They keep acknowledging commits. WAL that fills the primary's volume is then removed.
-pub fn standbys_and_wal(cluster: &Cluster) -> Result<()> {
+pub(crate) fn standbys_and_wal(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, ext4, [500, 40, 40])?;
     let [a, b, c] = &nodes;
     expect(a, &[("warning cluster.members h2", "is full"), ("warning cluster.members h3", "is full")])?;
@@ -177,7 +177,7 @@ pub fn standbys_and_wal(cluster: &Cluster) -> Result<()> {
 }
 
 /// A client writes WAL without using a table, and is rejected. The volumes are enlarged.
-pub fn enlarging(cluster: &Cluster) -> Result<()> {
+pub(crate) fn enlarging(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, tmpfs, [120; 3])?;
     let (a, insert) = (&nodes[0], "SELECT pg_logical_emit_message(false, '', repeat('x', 4000000))");
     wait_until("the client is rejected", TIMEOUT, || Ok(repeat(a, insert).is_err()))?;
@@ -194,7 +194,7 @@ pub fn enlarging(cluster: &Cluster) -> Result<()> {
 }
 
 /// Another program takes all free space at once: on all hosts, which keeps the primary, and then only on the primary's.
-pub fn other_files(cluster: &Cluster) -> Result<()> {
+pub(crate) fn other_files(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, ext4, [200; 3])?;
     let [a, _, c] = &nodes;
     let fill = |node: &Node| {
@@ -220,7 +220,7 @@ pub fn other_files(cluster: &Cluster) -> Result<()> {
 }
 
 /// The slot of a standby that is down retains more WAL than is free. It is dropped only once that stops the writers.
-pub fn absent_standby(cluster: &Cluster) -> Result<()> {
+pub(super) fn absent_standby(cluster: &Cluster) -> Result<()> {
     const DROPPED: &str = "dropping a member's slot";
     let (ledger, nodes) = start(cluster, ext4, [600; 3])?;
     let [a, b, c] = &nodes;
@@ -262,7 +262,7 @@ pub fn absent_standby(cluster: &Cluster) -> Result<()> {
 }
 
 /// Without a reserve, `doctor` warns, and `reinit --delete-old-data` works on a volume without a free block.
-pub fn recloning(cluster: &Cluster) -> Result<()> {
+pub(super) fn recloning(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b, _]) = start(cluster, ext4, [500; 3])?;
     // The old data has WAL that the clone does not need.
     (0..20).try_for_each(|_| a.sql(INSERT).map(drop))?;
@@ -286,7 +286,7 @@ pub fn recloning(cluster: &Cluster) -> Result<()> {
 
 /// At `low`, direct and pooled clients read but do not write, and the operator deletes data. At `critical`, slots are still
 /// synchronized. Afterwards all clients write, including a pooled session that began at `low`.
-pub fn clients(cluster: &Cluster) -> Result<()> {
+pub(super) fn clients(cluster: &Cluster) -> Result<()> {
     const WRITE: &str = "INSERT INTO t VALUES (1)";
     let (client, [a, b]) = (cluster.client(), cluster.nodes());
     let pooler = Pooler::start(&client, CLIENT, "")?;
@@ -361,7 +361,7 @@ pub fn clients(cluster: &Cluster) -> Result<()> {
 }
 
 /// A table fills a tablespace that is smaller on the standby. Only writes to it fail, and the standby keeps replaying.
-pub fn tablespace(cluster: &Cluster) -> Result<()> {
+pub(super) fn tablespace(cluster: &Cluster) -> Result<()> {
     cluster.configure(json!({"primacy": {"disk_reserve_mb": 256}}));
     let [a, b] = cluster.start()?;
     let (client, path) = (cluster.client(), a.home().join("cold"));

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("guard-overload", overload),
     Case::full("guard-stopped", stopped),
     Case::full("guard-logs-fencing", logs_fencing),

@@ -9,7 +9,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use super::storage::mounts::{as_root, mount_ext4};
 use crate::network::Rule;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("cut-off-leader-hands-over", cut_off_leader),
     Case::full("cut-off-leader-switchover", cut_off_switchover),
     Case::full("cut-off-leader-without-successor", cut_off_without_successor),

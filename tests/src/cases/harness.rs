@@ -32,7 +32,7 @@ impl Case {
     }
 
     /// Gives the lab its spare hosts.
-    pub const fn with_spares(self) -> Case {
+    pub(crate) const fn with_spares(self) -> Case {
         Case { has_spares: true, ..self }
     }
 

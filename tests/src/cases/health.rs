@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("catalog-lock-is-no-hang", catalog_lock),
     Case::full("crash-recovery-is-no-hang", crash_recovery),
     Case::full("frozen-postmaster", frozen_postmaster),

@@ -11,7 +11,7 @@ use crate::network::CLIENT;
 use crate::system::packages::{self, Requirement};
 use crate::system::postgres;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("etcd-srv", etcd_srv),
     Case::full("renamed-programs", renamed_programs),
     Case::full("encrypted-client-key", encrypted_client_key),

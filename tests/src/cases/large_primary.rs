@@ -6,7 +6,7 @@ use serde_json::json;
 use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
 use super::slow_exit::SlowExit;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("large-switchover", switchover),
     Case::full("large-stop-keeps-lease", stop_keeps_lease),
     Case::full("large-stop-with-crash", stop_with_crash),

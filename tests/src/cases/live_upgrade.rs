@@ -15,7 +15,7 @@ use super::upgrade::{check_writes, wait_for_writes};
 use crate::client::Clients;
 use crate::host::Service;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("live-upgrade", under_writes),
     Case::quick("live-upgrade-guard-dies", guard_dies),
     Case::full("live-upgrade-refused", refused),

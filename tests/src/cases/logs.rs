@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use super::harness::{Case, Cluster, Node};
 use crate::lab::logs::events;
 
-pub const CASES: &[Case] = &[Case::quick("failover-logs", failover_logs), Case::full("idle-logs", idle_logs)];
+pub(crate) const CASES: &[Case] =
+    &[Case::quick("failover-logs", failover_logs), Case::full("idle-logs", idle_logs)];
 
 /// Fragments that occur in JSON, escaped JSON or the output of Rust's `Debug`, but not in prose or log fields.
 const MACHINE_SYNTAX: [&str; 9] = ["{\"", "{\\\"", "\\\":", "[\"", " { ", "Some(", "=None", "Ok(", "Err("];

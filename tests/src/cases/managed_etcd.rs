@@ -10,7 +10,7 @@ use crate::client::Etcd;
 use crate::host::Service;
 use crate::host::managed_etcd::ManagedEtcd;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("managed-etcd-outlives-agent", outlives_agent),
     Case::full("managed-etcd-two-hosts", two_hosts),
     Case::full("managed-etcd-witness", witness),

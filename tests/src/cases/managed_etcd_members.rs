@@ -10,7 +10,7 @@ use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
 use super::managed_etcd::manage;
 use crate::client::Etcd;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("managed-etcd-join-conflicts", join_conflicts),
     Case::full("managed-etcd-join-interrupted", join_interrupted),
     Case::full("managed-etcd-local-member-down", local_member_down),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Node};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("duplicate-member-name", duplicate_member_name),
     Case::full("rename-in-maintenance-mode", rename_in_maintenance_mode),
     Case::full("rename-stopped-members", rename_stopped_members),

@@ -13,7 +13,7 @@ use crate::client::REST_PORT;
 use crate::network::CLIENT;
 use crate::system::packages::{self, Requirement};
 
-pub const CASES: &[Case] = &[Case::full("monitoring-prometheus", prometheus)];
+pub(crate) const CASES: &[Case] = &[Case::full("monitoring-prometheus", prometheus)];
 
 const ALERTS: &str = include_str!("../../../agent/packaging/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../agent/packaging/monitoring/grafana-dashboard.json");

@@ -9,7 +9,7 @@ use crate::network::{CLIENT, NODES};
 use crate::system::packages::{self, Requirement};
 use crate::system::stores::Store;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("lost-name-servers", lost_name_servers),
     Case::full("consul-lost-name-servers", lost_name_servers).on(Store::Consul),
     Case::full("zookeeper-lost-name-servers", lost_name_servers).on(Store::ZooKeeper),

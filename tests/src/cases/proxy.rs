@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Job, Node, Shell, Signal, TIMEOUT, Target, wait_for, wait_until};
 use crate::network::{Action, CLIENT, Host, Peer, Rule};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("proxy-role-changes", role_changes_refuse_no_connection),
     Case::full("proxy-steady", heartbeats_renew_the_route),
     Case::full("proxy-deposed", sessions_on_a_deposed_primary_are_cut),

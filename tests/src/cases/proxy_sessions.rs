@@ -18,7 +18,7 @@ use crate::lab::program::Program;
 use crate::network::{CLIENT, SUBNET};
 use crate::system::postgres;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("proxy-tls", tls),
     Case::full("proxy-cancel", cancel),
     Case::full("proxy-bad-clients", bad_clients),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::lab::logs::{AgentLogs, events};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("reconfigure-dynamic", dynamic),
     Case::quick("reconfigure-sighup", sighup),
     Case::full("sighup-burst", sighup_burst),

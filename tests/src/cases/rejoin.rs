@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use crate::host::volume::Volume;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("wal_reserved_before_promotion", wal_reserved_before_promotion),
     Case::full("idle_slot_xmin", idle_slot_xmin),
     Case::full("slot_space_bound", slot_space_bound),

@@ -16,7 +16,7 @@ use crate::client::{REST_PORT, http, in_namespace};
 use crate::host::init::raise_open_files;
 use crate::network::{Action, CLIENT, Peer, Rule};
 
-pub const CASES: &[Case] = &[Case::full("rest-many-connections", many_connections)];
+pub(crate) const CASES: &[Case] = &[Case::full("rest-many-connections", many_connections)];
 
 const CLIENTS: u32 = 5_000;
 const DURATION: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Archive, Case, Cluster, Node, TIMEOUT, Tool, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("restore-point-in-time", point_in_time),
     Case::full("restore-later-backup", targets::later_backup),
     Case::full("restore-abandoned-timelines", targets::abandoned_timelines),

@@ -10,7 +10,7 @@ use super::procedures::deployment::refused;
 use super::upgrade::{check_writes, wait_for_writes};
 use crate::client::Clients;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("rolling-restart", by_command),
     Case::full("rolling-restart-stops", stops),
     Case::full("rolling-restart-automatic", automatic),

@@ -13,7 +13,7 @@ use super::procedures::ledger::Ledger;
 use crate::cases::doctor::expect;
 use crate::cases::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("rotate-ca", authority),
     Case::quick("rotate-all", everything),
     Case::full("rotate-passwords", passwords),
@@ -22,7 +22,7 @@ pub const CASES: &[Case] = &[
 ];
 
 /// Two members and a witness. The command waits for the client, and is killed once.
-pub fn authority(cluster: &Cluster) -> Result<()> {
+pub(super) fn authority(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b, witness]) = start(cluster, true)?;
     let (hosts, token) = ([&a, &b, &witness], deployment::token(&a)?);
     hosts.iter().try_for_each(|node| back_up(node))?;
@@ -68,7 +68,7 @@ pub fn authority(cluster: &Cluster) -> Result<()> {
 }
 
 /// The CA and the passwords in one command, which is a procedure.
-pub fn everything(cluster: &Cluster) -> Result<()> {
+pub(super) fn everything(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b]) = start(cluster, false)?;
     [&a, &b].into_iter().try_for_each(back_up)?;
     b.cli(&["rotate", "all", "--force", "--clients-ready"])?.checked()?;
@@ -79,7 +79,7 @@ pub fn everything(cluster: &Cluster) -> Result<()> {
 }
 
 /// The third host joins between two rotations, so its file has other passwords than those of the first two.
-pub fn passwords(cluster: &Cluster) -> Result<()> {
+pub(super) fn passwords(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b]) = start(cluster, false)?;
     let [.., c] = cluster.nodes::<3>();
     [&a, &b].into_iter().try_for_each(back_up)?;
@@ -122,7 +122,7 @@ pub fn passwords(cluster: &Cluster) -> Result<()> {
 }
 
 /// A host that is down is locked out and readmitted, and then removed. Each restart of etcd interrupts its quorum.
-pub fn without_a_host(cluster: &Cluster) -> Result<()> {
+pub(crate) fn without_a_host(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b, c]) = start(cluster, false)?;
     let load = Load::start(cluster, &ledger, &a)?;
     let rotate = |options: &[&str]| {
@@ -169,7 +169,7 @@ pub fn without_a_host(cluster: &Cluster) -> Result<()> {
 }
 
 /// The only voter and the learner restart, and a host joins while the rotation waits for the clients.
-pub fn while_growing(cluster: &Cluster) -> Result<()> {
+pub(crate) fn while_growing(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b]) = start(cluster, false)?;
     let [.., witness] = cluster.nodes::<3>();
     let load = Load::start(cluster, &ledger, &a)?;

@@ -9,7 +9,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use super::pgbouncer::{Pooler, section};
 use crate::network::{Action, CLIENT, Peer, Rule, SUBNET};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("routes-proxy", standalone_proxy),
     Case::full("routes-embedded", embedded_proxy),
     Case::full("routes-pgbouncer", pgbouncer),

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("primary-loses-wal", primary_loses_wal),
     Case::full("standby-loses-wal", standby_loses_wal),
     Case::full("restart-ends-at-damage", restart_ends_at_damage),

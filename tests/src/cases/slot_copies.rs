@@ -7,7 +7,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, Tool, wait_for, wait_until};
 use super::slots::{LOGICAL_COUNT, has_failover_slots, logical, wait_health};
 use crate::tally::Skipped;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("logical-slot-options", copies_follow_the_options),
     Case::full("logical-slot-sole-standby", sole_standby_is_not_restarted),
     Case::full("logical-slot-promoted-site", promoted_site_reports_lost_slots),

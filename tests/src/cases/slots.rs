@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Job, Node, Shell, TIMEOUT, wait_for, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("logical_ten_failovers", logical_ten_failovers),
     Case::full("logical_slot_older_than_clone", logical_slot_older_than_clone),
     Case::full("logical_slot_added_and_removed", logical_slot_added_and_removed),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("crash-under-catalog-lock", crash_under_catalog_lock),
     Case::full("subtransaction-overflow", subtransaction_overflow),
     Case::full("hot-standby-off", hot_standby_off),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
 
-pub const CASES: &[Case] =
+pub(crate) const CASES: &[Case] =
     &[Case::quick("stale-route-switchover", switchover), Case::full("stale-route-failover", failover)];
 
 /// Like a pool, this client reconnects only when its session ends. The file `route` has the address.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, Tool, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("standby-site-switchover", sites_switch_over_and_back),
     Case::full("standby-site-archive", sites_switch_over_through_the_archive),
     Case::full("standby-leader-failover", standby_leader_is_replaced),

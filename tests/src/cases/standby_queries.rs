@@ -9,7 +9,7 @@ use serde_json::json;
 use super::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::Rule;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("query-and-packet-loss", packet_loss),
     Case::full("query-and-reconnection", reconnection),
     Case::full("query-and-new-primary", new_primary),

@@ -10,7 +10,7 @@ pub(super) use layouts::private_debian_dirs;
 
 use super::harness::Case;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("mount_points", layouts::mount_points),
     Case::full("cluster_in_mount_point", layouts::cluster_in_mount_point),
     Case::full("parent_owned_by_root", layouts::parent_owned_by_root),

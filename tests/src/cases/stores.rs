@@ -9,7 +9,7 @@ use crate::network::{CLIENT, Host};
 use crate::system::packages::{self, Requirement};
 use crate::system::stores::Store;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     // Debian has no Consul, and the quick cases must run without micromamba.
     Case::full("consul-commands", commands).on(Store::Consul),
     Case::quick("zookeeper-commands", commands).on(Store::ZooKeeper),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("strict-failover-serves-reads", strict_failover_serves_reads),
     Case::full("sync-standby-stops-replaying", sync_standby_stops_replaying),
     Case::full("last-quorum-standby", last_quorum_standby),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, Tool, wait_until};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("cascade-fallback", cascade_falls_back_and_returns),
     Case::full("cascade-promotion", cascaded_standby_is_promoted),
     Case::full("cascade-missing-wal", wal_missing_on_the_upstream),

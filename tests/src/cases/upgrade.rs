@@ -13,7 +13,7 @@ use crate::network::CLIENT;
 use crate::system::released::BASELINE;
 use crate::system::time::Timestamp;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("upgrade-rolling", rolling),
     Case::full("upgrade-paused", paused),
     Case::full("upgrade-live", upgrade::from_release),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 
-pub const CASES: &[Case] = &[Case::full("warm-standbys", warm_standbys)];
+pub(crate) const CASES: &[Case] = &[Case::full("warm-standbys", warm_standbys)];
 
 /// The cached percentage from which a table is warm. The kernel may reclaim single pages at any time.
 const WARM: u64 = 90;

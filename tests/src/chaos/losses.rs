@@ -31,7 +31,7 @@ pub struct LossReport {
 }
 
 /// Reads all loss reports from etcd, skipping those that cannot be parsed.
-pub fn reports(etcd: &Etcd) -> Result<Vec<LossReport>> {
+pub(super) fn reports(etcd: &Etcd) -> Result<Vec<LossReport>> {
     let all = etcd.values(PREFIX)?;
     Ok(all.iter().filter_map(|(_, text)| read(text)).collect())
 }
@@ -53,7 +53,7 @@ fn position(value: &Value) -> Option<(u32, u64)> {
 }
 
 /// Whether the reports account for all lost rows of an epoch; `None` if no report concerns that epoch.
-pub fn covers(reports: &[LossReport], loss: &EpochLoss) -> Option<bool> {
+pub(super) fn covers(reports: &[LossReport], loss: &EpochLoss) -> Option<bool> {
     let of_epoch = |report: &&LossReport| (report.from.0..=report.to.0).contains(&loss.epoch);
     let of_epoch: Vec<&LossReport> = reports.iter().filter(of_epoch).collect();
     let from = of_epoch.iter().map(|report| report.from.1).min()?;

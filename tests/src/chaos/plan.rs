@@ -13,7 +13,7 @@ use super::random::Random;
 use crate::faults::kind::{Kind, NetworkFault, PlannedFault, TargetRole, Victim};
 
 /// The number of faults in a round.
-pub const FAULTS_PER_ROUND: usize = 8;
+pub(crate) const FAULTS_PER_ROUND: usize = 8;
 
 /// The quiet period before a data directory is deleted, and again afterwards for the re-clone.
 const WIPE_QUIET_MILLIS: u64 = 10_000;
@@ -90,7 +90,7 @@ impl Round {
     }
 
     /// Like [`Round::draw`], with full disks and lost etcd directories.
-    pub fn draw_with_storage_faults(seed: u64, number: u64) -> Round {
+    pub(crate) fn draw_with_storage_faults(seed: u64, number: u64) -> Round {
         Round::draw_from(&[KINDS, STORAGE_KINDS].concat(), seed, number)
     }
 

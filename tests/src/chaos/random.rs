@@ -3,11 +3,11 @@
 
 /// A SplitMix64 generator.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub(super) struct Random(u64);
 
 impl Random {
     /// Creates the generator for one of the independent sequences of `seed`.
-    pub fn new(seed: u64, sequence: u64) -> Random {
+    pub(super) fn new(seed: u64, sequence: u64) -> Random {
         let mut random = Random(seed);
         let start = random.next();
         let mut random = Random(start ^ sequence.wrapping_mul(0xd134_2543_de82_ef95));
@@ -24,17 +24,17 @@ impl Random {
     }
 
     /// A number in `from..to`.
-    pub fn between(&mut self, from: u64, to: u64) -> u64 {
+    pub(super) fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.next() % (to - from)
     }
 
     /// Returns true with a probability of `chance` percent.
-    pub fn percent(&mut self, chance: u64) -> bool {
+    pub(super) fn percent(&mut self, chance: u64) -> bool {
         self.between(0, 100) < chance
     }
 
     /// Picks one choice with a probability proportional to its weight.
-    pub fn weighted<'a, T>(&mut self, choices: &'a [(T, u64)]) -> &'a T {
+    pub(super) fn weighted<'a, T>(&mut self, choices: &'a [(T, u64)]) -> &'a T {
         let total = choices.iter().map(|(_, weight)| weight).sum();
         let mut left = self.between(0, total);
         for (choice, weight) in choices {

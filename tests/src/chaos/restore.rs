@@ -20,21 +20,21 @@ const SEGMENTS_PER_ID: u64 = (1 << 32) / SEGMENT_BYTES;
 
 /// The backup taken before the first fault.
 #[derive(Debug)]
-pub struct FirstBackup {
+pub(super) struct FirstBackup {
     archive: Archive,
     label: String,
     first_segment: u64,
 }
 
 impl FirstBackup {
-    pub fn take(archive: Archive, primary: &Shell) -> Result<FirstBackup> {
+    pub(super) fn take(archive: Archive, primary: &Shell) -> Result<FirstBackup> {
         let (_, first_segment) = switch_segment(primary)?;
         Ok(FirstBackup { label: archive.backup(primary)?, archive, first_segment })
     }
 
     /// Waits for archiving to catch up, restores the backup and checks that it has all `rows`. Returns a
     /// shell for the restored server.
-    pub fn verify(
+    pub(super) fn verify(
         &self,
         lab: &Lab,
         primary: &Shell,

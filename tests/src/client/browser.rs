@@ -22,14 +22,14 @@ const DRIVER_PORT: u16 = 9515;
 const TIMEOUT: u64 = 120;
 
 /// A name that the browser resolves to the first node.
-pub const FOREIGN_NAME: &str = "foreign.test";
+pub(crate) const FOREIGN_NAME: &str = "foreign.test";
 
 /// WebDriver's code of the Enter key.
-pub const ENTER: &str = "\u{e007}";
+pub(crate) const ENTER: &str = "\u{e007}";
 /// WebDriver's code of the Tab key.
-pub const TAB: &str = "\u{e004}";
+pub(crate) const TAB: &str = "\u{e004}";
 /// WebDriver's code of the Escape key.
-pub const ESCAPE: &str = "\u{e00c}";
+pub(crate) const ESCAPE: &str = "\u{e00c}";
 
 /// A browser with one tab. Dropping it ends its processes.
 pub struct Browser {
@@ -135,7 +135,7 @@ impl Browser {
     }
 
     /// Waits until that text contains all `parts`, and returns it.
-    pub fn wait_text(&self, selector: &str, parts: &[&str]) -> Result<String> {
+    pub(crate) fn wait_text(&self, selector: &str, parts: &[&str]) -> Result<String> {
         wait_for(&format!("{selector} shows {parts:?}"), TIMEOUT, || {
             let text = self.text(selector)?;
             ensure!(parts.iter().all(|part| text.contains(part)), "it shows {text:?}");
@@ -152,7 +152,7 @@ impl Browser {
     }
 
     /// Clicks an element once it is enabled.
-    pub fn click(&self, selector: &str) -> Result<()> {
+    pub(crate) fn click(&self, selector: &str) -> Result<()> {
         self.wait_text(&format!("{selector}:enabled"), &[])?;
         self.command(selector, "click", json!({}))
     }
@@ -164,7 +164,7 @@ impl Browser {
     }
 
     /// Types into the element that has the focus.
-    pub fn press(&self, keys: &[&str]) -> Result<()> {
+    pub(crate) fn press(&self, keys: &[&str]) -> Result<()> {
         let stroke = |key: char| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key}));
         let strokes: Vec<_> = keys.concat().chars().flat_map(stroke).collect();
         self.post("/actions", json!({"actions": [{"type": "key", "id": "keyboard", "actions": strokes}]}))
@@ -172,7 +172,7 @@ impl Browser {
     }
 
     /// Saves the viewport as `NAME.png` among the lab's reports.
-    pub fn screenshot(&self, name: &str) -> Result<()> {
+    pub(crate) fn screenshot(&self, name: &str) -> Result<()> {
         let image =
             BASE64_STANDARD.decode(self.send("GET", "/screenshot", None)?.as_str().context("an image")?)?;
         fs::create_dir_all(paths::reports())?;

@@ -72,7 +72,7 @@ impl Etcd {
     }
 
     /// Waits until all nodes have a voting member and these agree on the leader.
-    pub fn wait_until_complete(&self) -> Result<()> {
+    pub(crate) fn wait_until_complete(&self) -> Result<()> {
         let mut members = Vec::new();
         let result = poll_until("etcd is complete", RECOVERY_TIMEOUT, || {
             members = self.members()?;
@@ -85,7 +85,7 @@ impl Etcd {
     }
 
     /// Moves etcd's leader onto `host` if `colocated` is true, and away from it otherwise.
-    pub fn place_leader(&self, host: Host, colocated: bool) -> Result<()> {
+    pub(crate) fn place_leader(&self, host: Host, colocated: bool) -> Result<()> {
         if (self.leader()? == host) == colocated {
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl Etcd {
     }
 
     /// Deletes all keys with this prefix.
-    pub fn delete_prefix(&self, prefix: &str) -> Result<()> {
+    pub(crate) fn delete_prefix(&self, prefix: &str) -> Result<()> {
         if self.store != Store::Etcd {
             return self.request(prefix, Request::DeleteAll).map(drop);
         }
@@ -157,7 +157,7 @@ impl Etcd {
     }
 
     /// The sorted names in the member list of the member on `host`.
-    pub fn member_names(&self, host: Host) -> Result<Vec<String>> {
+    pub(crate) fn member_names(&self, host: Host) -> Result<Vec<String>> {
         let (path, body) = ("/v3/cluster/member/list", json!({}));
         let response =
             self.block_on(self.http.call(host, PORT, path, Some(&body), Duration::from_secs(5)))??;
@@ -169,7 +169,7 @@ impl Etcd {
     }
 
     /// The mean duration of the write-ahead log's fsync calls since the member on `host` started.
-    pub fn mean_fsync(&self, host: Host) -> Result<Duration> {
+    pub(crate) fn mean_fsync(&self, host: Host) -> Result<Duration> {
         let metrics =
             self.block_on(self.http.call(host, PORT, "/metrics", None, Duration::from_secs(5)))??.text;
         let value = |suffix: &str| -> Result<f64> {

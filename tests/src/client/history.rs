@@ -13,7 +13,7 @@ use crate::network::Host;
 use crate::system::time::Timestamp;
 
 /// The interval between two inserts of one writer.
-pub const WRITE_INTERVAL: Duration = Duration::from_millis(25);
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The kind of client that wrote a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -90,7 +90,7 @@ impl Clients {
     }
 
     /// A read-only handle for a thread that displays progress.
-    pub fn viewer(&self) -> Viewer {
+    pub(crate) fn viewer(&self) -> Viewer {
         Viewer(self.shared.clone())
     }
 

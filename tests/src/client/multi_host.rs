@@ -18,7 +18,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
 const SEARCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Writes until stopped.
-pub async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<Shared>) {
     let (search, searching) = watch::channel(true);
     let (offer, mut offers) = mpsc::channel(NODES.len());
     for host in NODES {

@@ -14,7 +14,7 @@ use crate::network::Host;
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Writes until stopped.
-pub async fn run(host: Host, shared: Arc<Shared>) {
+pub(super) async fn run(host: Host, shared: Arc<Shared>) {
     while !shared.stopped() {
         match Session::open(host, TargetSessionAttrs::Any).await {
             Ok(session) => write_on(session, &shared).await,

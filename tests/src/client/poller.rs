@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Polls until stopped.
-pub async fn run(http: Http, shared: Arc<Shared>) {
+pub(super) async fn run(http: Http, shared: Arc<Shared>) {
     let pollers = NODES.map(|host| tokio::spawn(poll(http.clone(), host, shared.clone())));
     for poller in pollers {
         let _ = poller.await;

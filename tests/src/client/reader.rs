@@ -21,7 +21,7 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 const WINDOW_SECONDS: f64 = 1.0;
 
 /// Reads until stopped.
-pub async fn run(host: Host, shared: Arc<Shared>) {
+pub(super) async fn run(host: Host, shared: Arc<Shared>) {
     while !shared.stopped() {
         if let Ok(session) = Session::open(host, TargetSessionAttrs::Any).await {
             read_on(&session, &shared).await;

@@ -16,10 +16,10 @@ use crate::network::{Host, NODES};
 use crate::system::time::Timestamp;
 
 /// The connection timeout. It is short because callers retry.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The statement timeout. The outcome of a transaction that exceeds it is unknown.
-pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for reading all rows, of which an hour of writes leaves about 200,000.
 const READ_ALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ const INSERT: &str = "insert into lab_rows (id, writer) values ($1, $2) \
 
 /// The reason why an insert was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub(super) enum Failure {
     /// The server returned an error. The session remains usable.
     Refused,
     /// The insert timed out or the connection broke, so the row may or may not be committed.
@@ -42,7 +42,7 @@ pub enum Failure {
 }
 
 /// An open connection.
-pub struct Session {
+pub(super) struct Session {
     /// The node that this session is connected to.
     pub host: Host,
     client: Client,
@@ -52,7 +52,7 @@ pub struct Session {
 
 impl Session {
     /// Connects to a node within [`CONNECT_TIMEOUT`]. Fails if the node does not match `wanted`.
-    pub async fn open(host: Host, wanted: TargetSessionAttrs) -> Result<Session> {
+    pub(super) async fn open(host: Host, wanted: TargetSessionAttrs) -> Result<Session> {
         let mut config = Config::new();
         config.host(host.address()).port(5432).user("postgres").dbname("postgres");
         config.application_name("lab").target_session_attrs(wanted);
@@ -64,18 +64,18 @@ impl Session {
     }
 
     /// Creates the test table unless it exists.
-    pub async fn create_table(&self) -> Result<()> {
+    pub(crate) async fn create_table(&self) -> Result<()> {
         timeout(STATEMENT_TIMEOUT, self.client.batch_execute(CREATE)).await??;
         Ok(())
     }
 
     /// Whether the connection is closed.
-    pub fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
     /// Inserts one row. After [`Failure::Unknown`], the session must be discarded.
-    pub async fn write(&mut self, writer: Writer, shared: &Shared) -> Result<Ack, Failure> {
+    pub(super) async fn write(&mut self, writer: Writer, shared: &Shared) -> Result<Ack, Failure> {
         let id = shared.new_id();
         let sent = Timestamp::now();
         match timeout(STATEMENT_TIMEOUT, self.insert(id, writer)).await {
@@ -99,7 +99,7 @@ impl Session {
     }
 
     /// The number of standbys that stream from this node.
-    pub async fn streaming_standbys(&self) -> Result<i64> {
+    pub(crate) async fn streaming_standbys(&self) -> Result<i64> {
         let query = "select count(*) from pg_stat_replication where state = 'streaming' and application_name <> 'lab'";
         Ok(timeout(STATEMENT_TIMEOUT, self.client.query_one(query, &[])).await??.get(0))
     }
@@ -110,7 +110,7 @@ impl Session {
     }
 
     /// The row IDs from `first` upwards; `None` if the node is in recovery.
-    pub async fn rows_of_primary(&self, first: i64) -> Result<Option<HashSet<i64>>> {
+    pub(crate) async fn rows_of_primary(&self, first: i64) -> Result<Option<HashSet<i64>>> {
         let query = "select array(select id from lab_rows where id >= $1) where not pg_is_in_recovery()";
         let row = timeout(STATEMENT_TIMEOUT, self.client.query_opt(query, &[&first])).await??;
         Ok(row.map(|row| row.get::<_, Vec<i64>>(0).into_iter().collect()))
@@ -130,7 +130,7 @@ impl Drop for Session {
 }
 
 /// Runs a statement on one node and returns the first column of each row as text.
-pub fn query(namespace: PathBuf, host: Host, statement: String) -> Result<Vec<String>> {
+pub(super) fn query(namespace: PathBuf, host: Host, statement: String) -> Result<Vec<String>> {
     let run = move || async move {
         let session = Session::open(host, TargetSessionAttrs::Any).await?;
         session.first_column(&statement).await.with_context(|| statement.clone())
@@ -151,7 +151,7 @@ pub(crate) fn first_column(messages: &[SimpleQueryMessage]) -> Vec<String> {
 pub type Missing = HashSet<i64>;
 
 /// Compares acknowledged rows with those on the cluster's primary.
-pub fn missing_rows(namespace: PathBuf, first: i64, acked: Vec<i64>) -> Result<Missing> {
+pub(crate) fn missing_rows(namespace: PathBuf, first: i64, acked: Vec<i64>) -> Result<Missing> {
     let compare = move || async move {
         for _ in 0..50 {
             for host in NODES {

@@ -185,13 +185,13 @@ impl Cluster {
     }
 
     /// Waits until there is a primary.
-    pub fn wait_primary(&self) -> Result<Node> {
+    pub(crate) fn wait_primary(&self) -> Result<Node> {
         wait_for("a primary", TIMEOUT, || Ok(self.primary()))
     }
 
     /// Waits until all started nodes stream from a primary, and returns the primary. In the synchronous modes, also
     /// waits for a synchronous standby. Uses no SQL.
-    pub fn wait_healthy(&self) -> Result<Node> {
+    pub(crate) fn wait_healthy(&self) -> Result<Node> {
         wait_for("a healthy cluster", TIMEOUT, || {
             let primary = self.primary().context("no primary")?;
             let timeline = primary.get("/patroni")?.body["timeline"].take();
@@ -213,7 +213,7 @@ impl Cluster {
     }
 
     /// Waits until the election quorum record in etcd lists these standbys.
-    pub fn wait_electable(&self, standbys: &[&Node]) -> Result<()> {
+    pub(crate) fn wait_electable(&self, standbys: &[&Node]) -> Result<()> {
         wait_until("the standbys are electable", TIMEOUT, || {
             let quorum = self.etcdctl(&["get", "/service/lab/primacy/rule"])?;
             Ok(standbys.iter().all(|standby| quorum.contains(&standby.name())))

@@ -100,7 +100,7 @@ impl Node {
     }
 
     /// Replaces the whole configuration file.
-    pub fn replace_config(&self, config: Value) {
+    pub(crate) fn replace_config(&self, config: Value) {
         *self.config.lock().expect("the configuration") = config;
         self.configure(json!({}));
     }
@@ -134,13 +134,13 @@ impl Node {
     }
 
     /// Like [`Node::install_agent`], with the executable under test.
-    pub fn install_tested_agent(&self) -> Result<()> {
+    pub(crate) fn install_tested_agent(&self) -> Result<()> {
         let _ = fs::remove_file(self.program());
         Ok(fs::hard_link(self.lab.agent(), self.program())?)
     }
 
     /// Makes the agent's service run `command FILE` in the home directory, as Patroni's service does.
-    pub fn install_command(&self, command: &str) -> Result<()> {
+    pub(crate) fn install_command(&self, command: &str) -> Result<()> {
         let _ = fs::remove_file(self.program());
         // The service runs `primacy agent FILE`.
         fs::write(
@@ -156,7 +156,7 @@ impl Node {
     }
 
     /// Starts the agent, which is not restarted when it exits.
-    pub fn start_once(&self) -> Result<()> {
+    pub(crate) fn start_once(&self) -> Result<()> {
         self.start()?;
         poll_until("the agent starts", TIMEOUT, || Ok(self.processes()?.agent.is_some()))?;
         self.lab.set_enabled(self.host, Service::Agent, false)
@@ -230,7 +230,7 @@ impl Node {
     }
 
     /// Like [`Node::rest`], with a body that need not be JSON.
-    pub fn rest_text(&self, method: &str, path: &str, body: Option<String>) -> Result<Response> {
+    pub(crate) fn rest_text(&self, method: &str, path: &str, body: Option<String>) -> Result<Response> {
         let limit = if method == "GET" { REQUEST_TIMEOUT } else { Duration::from_secs(TIMEOUT) };
         let [method, path] = [method, path].map(str::to_owned);
         let address = format!("{}:{}", self.host.address(), self.rest_port);
@@ -253,7 +253,7 @@ impl Node {
     }
 
     /// Whether a GET request from the client host returns 200 within `limit`.
-    pub fn is_ok_for_client(&self, path: &str, limit: Duration) -> bool {
+    pub(crate) fn is_ok_for_client(&self, path: &str, limit: Duration) -> bool {
         self.call(path, None, limit).is_ok_and(|response| response.code == 200)
     }
 
@@ -289,12 +289,12 @@ impl Node {
     }
 
     /// Waits until a GET request returns 200.
-    pub fn wait_ok(&self, path: &str) -> Result<()> {
+    pub(crate) fn wait_ok(&self, path: &str) -> Result<()> {
         wait_until(&format!("{path} returns 200 on {self:?}"), TIMEOUT, || Ok(self.get(path)?.code == 200))
     }
 
     /// Waits until a query returns `expected`.
-    pub fn wait_sql(&self, query: &str, expected: &str) -> Result<()> {
+    pub(crate) fn wait_sql(&self, query: &str, expected: &str) -> Result<()> {
         wait_until(&format!("`{query}` returns {expected:?} on {self:?}"), TIMEOUT, || {
             let result = self.sql(query)?;
             anyhow::ensure!(result == expected, "it returns {result:?}");
@@ -308,7 +308,7 @@ impl Node {
     }
 
     /// Whether the agent has logged the core event with this name.
-    pub fn has_logged_event(&self, name: &str) -> bool {
+    pub(crate) fn has_logged_event(&self, name: &str) -> bool {
         events(&self.log()).any(|event| event.name == name)
     }
 
@@ -318,7 +318,7 @@ impl Node {
     }
 
     /// Waits until the agent's log contains `text`.
-    pub fn wait_log(&self, text: &str) -> Result<()> {
+    pub(crate) fn wait_log(&self, text: &str) -> Result<()> {
         wait_until(&format!("{self:?} logs {text:?}"), TIMEOUT, || Ok(self.log().contains(text)))
     }
 

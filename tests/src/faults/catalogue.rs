@@ -47,7 +47,7 @@ impl Fault {
     }
 
     /// Whether the fault can run only in a lab with managed etcd.
-    pub fn needs_managed_etcd(&self) -> bool {
+    pub(crate) fn needs_managed_etcd(&self) -> bool {
         self.id.starts_with("A7") || self.id == "A3-election"
     }
 }
@@ -304,7 +304,7 @@ pub const ALL: &[Fault] = &[
 ];
 
 /// The faults that `cargo lab fault quick` runs.
-pub const QUICK: &[&str] = &[
+pub(crate) const QUICK: &[&str] = &[
     "bootstrap",
     "postmaster-crash",
     "agent-crash",

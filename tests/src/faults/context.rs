@@ -16,7 +16,7 @@ use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
 /// The store's client and peer ports.
-pub const ETCD_PORTS: [u16; 3] = [2379, 2380, 2381];
+pub(super) const ETCD_PORTS: [u16; 3] = [2379, 2380, 2381];
 
 /// The port of PostgreSQL.
 const POSTGRES_PORT: u16 = 5432;
@@ -78,7 +78,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Records an action that repaired the fault.
-    pub fn record_repair(&mut self, at: Timestamp, description: impl Into<String>) {
+    pub(crate) fn record_repair(&mut self, at: Timestamp, description: impl Into<String>) {
         self.events.push(FaultEvent { at, description: description.into(), repair: true });
     }
 
@@ -135,7 +135,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Restores the network and powers a host on, which starts its enabled services.
-    pub fn power_on(&mut self, host: Host) -> Result<()> {
+    pub(crate) fn power_on(&mut self, host: Host) -> Result<()> {
         let at = self.lab().set_rules(Vec::new())?;
         self.lab().power(host, true)?;
         self.record_repair(at, format!("{host} started again"));
@@ -153,7 +153,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Waits for a host's agent to exit after SIGTERM, and records a problem if it takes too long.
-    pub fn wait_for_agent_exit(&mut self, host: Host) {
+    pub(crate) fn wait_for_agent_exit(&mut self, host: Host) {
         let has_exited = || Ok(self.cluster.node(host).processes()?.agent.is_none());
         if let Err(error) = poll_until(&format!("the agent of {host} exits"), STOP_TIMEOUT, has_exited) {
             self.problems.push(format!("{error:#}"));
@@ -168,7 +168,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Restarts PostgreSQL with `pg_ctl` on the host, bypassing the agent.
-    pub fn restart_with_pg_ctl(&mut self, host: Host) -> Result<()> {
+    pub(crate) fn restart_with_pg_ctl(&mut self, host: Host) -> Result<()> {
         let node = self.cluster.node(host);
         ensure!(node.processes()?.guard.is_some(), "no guard on {host}");
         let output =
@@ -198,7 +198,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Switches to quorum mode with `acks` synchronous standbys, or to asynchronous mode if `acks` is 0.
-    pub fn set_synchronous_standbys(&mut self, acks: usize) -> Result<()> {
+    pub(crate) fn set_synchronous_standbys(&mut self, acks: usize) -> Result<()> {
         let mode = if acks > 0 { "synchronous_mode=quorum" } else { "synchronous_mode=off" };
         let (primary, count) = (self.primary()?, format!("synchronous_node_count={}", acks.max(1)));
         self.edit_config(primary, &[mode, &count])?;
@@ -206,7 +206,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Sets `failsafe_mode` and waits until all agents have applied it.
-    pub fn set_failsafe_mode(&mut self, is_on: bool) -> Result<()> {
+    pub(crate) fn set_failsafe_mode(&mut self, is_on: bool) -> Result<()> {
         let mode = if is_on { "failsafe_mode=on" } else { "failsafe_mode=off" };
         self.edit_config(self.primary()?, &[mode])?;
         poll_until(mode, 20, || Ok(NODES.iter().all(|host| self.returns_ok(*host, "/failsafe") == is_on)))
@@ -229,7 +229,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Drops all replication traffic between `primary` and the other nodes.
-    pub fn cut_replication(&mut self, primary: Host) -> Result<()> {
+    pub(crate) fn cut_replication(&mut self, primary: Host) -> Result<()> {
         let at = self.lab().set_rules(replication_rules(primary))?;
         self.record(at, format!("replication from {primary} cut"));
         Ok(())
@@ -242,7 +242,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Makes the primary write and recycle WAL until its current segment is removed.
-    pub fn recycle_wal(&mut self, primary: Host) -> Result<()> {
+    pub(crate) fn recycle_wal(&mut self, primary: Host) -> Result<()> {
         let request = |statement: &str| self.clients.query(primary, statement);
         let needed = request("select pg_walfile_name(pg_current_wal_lsn())")?.pop().context("a WAL file")?;
         let segments: u64 =
@@ -274,7 +274,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Records a problem if any node acknowledged a write after `deadline`.
-    pub fn expect_no_writes_after(&mut self, deadline: Timestamp) {
+    pub(crate) fn expect_no_writes_after(&mut self, deadline: Timestamp) {
         let last =
             self.clients.with_history(|history| history.acks.iter().map(|ack| (ack.acked, ack.host)).max());
         if let Some((at, host)) = last.filter(|(at, _)| *at > deadline) {
@@ -333,7 +333,7 @@ impl<'a> FaultContext<'a> {
     }
 
     /// Waits until a standby's agent reports that it is streaming.
-    pub fn wait_until_streaming(&self, standby: Host) -> Result<()> {
+    pub(crate) fn wait_until_streaming(&self, standby: Host) -> Result<()> {
         poll_until(&format!("{standby} streams"), 60, || Ok(self.streams(standby)))
     }
 

@@ -12,7 +12,7 @@ use crate::system::time::Timestamp;
 
 /// A kind of disturbance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Disturbance {
+pub(crate) enum Disturbance {
     /// All links are down, as during the restart of a switch.
     Switch,
     /// All hosts are paused, as during a snapshot of virtual machines.
@@ -26,7 +26,7 @@ impl Disturbance {
     ///
     /// A paused host has no network, and its processes get SIGSTOP. At the end they all get SIGCONT, even those that the guard has
     /// suspended in between.
-    pub fn inject(self, cluster: &Cluster, primary: Host, length: Duration) -> Result<Timestamp> {
+    pub(crate) fn inject(self, cluster: &Cluster, primary: Host, length: Duration) -> Result<Timestamp> {
         let lab = cluster.lab();
         let hosts = if self == Disturbance::Standbys { primary.others().to_vec() } else { NODES.to_vec() };
         let paused = if self == Disturbance::Switch { &[] } else { &hosts[..] };

@@ -103,7 +103,7 @@ impl<'a> Injector<'a> {
     }
 
     /// Undoes all active faults, then restores the network, power and services of all hosts.
-    pub fn undo_all(&mut self) -> Result<()> {
+    pub(crate) fn undo_all(&mut self) -> Result<()> {
         for number in self.active.keys().copied().collect::<Vec<_>>() {
             self.undo(number)?;
         }

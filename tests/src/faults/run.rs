@@ -73,7 +73,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// The time of the fault.
-    pub fn fault_at(&self) -> Timestamp {
+    pub(crate) fn fault_at(&self) -> Timestamp {
         self.events.first().map_or(self.end, |record| record.at)
     }
 
@@ -87,7 +87,7 @@ impl Outcome {
     }
 
     /// Seconds from the repair until all nodes were streaming again.
-    pub fn rejoin_seconds(&self) -> Option<f64> {
+    pub(crate) fn rejoin_seconds(&self) -> Option<f64> {
         Some(self.healthy_at?.since(self.repaired_at()).max(0.0))
     }
 }

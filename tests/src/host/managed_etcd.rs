@@ -79,7 +79,7 @@ impl ManagedEtcd {
     }
 
     /// Lets this host's agent create a new etcd cluster, as `primacy init` does.
-    pub fn allow_bootstrap(&self) -> Result<()> {
+    pub(crate) fn allow_bootstrap(&self) -> Result<()> {
         if uses_init(&self.root) {
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl ManagedEtcd {
     }
 
     /// Sets whether the agent's attempts to start etcd succeed. A running etcd is not affected.
-    pub fn set_startable(&self, is_startable: bool) -> Result<()> {
+    pub(crate) fn set_startable(&self, is_startable: bool) -> Result<()> {
         let blocked = self.file("etcd-blocked");
         match (is_startable, blocked.exists()) {
             (true, true) => Ok(fs::remove_file(blocked)?),

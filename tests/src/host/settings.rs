@@ -18,7 +18,7 @@ use crate::system::stores::Store;
 const SPARES_MARKER: &str = "spare-hosts";
 
 /// Gives the lab in `root` the [`SPARES`]. Its supervisor must not have started yet.
-pub fn add_spares(root: &Path) -> Result<()> {
+pub(crate) fn add_spares(root: &Path) -> Result<()> {
     fs::write(root.join(SPARES_MARKER), "").context("mark the lab as having spare hosts")
 }
 
@@ -49,7 +49,7 @@ impl Settings {
     }
 
     /// The agent's configuration file.
-    pub fn agent_file(&self, host: Host) -> PathBuf {
+    pub(crate) fn agent_file(&self, host: Host) -> PathBuf {
         self.directory(host).join("agent.yml")
     }
 
@@ -87,7 +87,7 @@ impl Settings {
     }
 
     /// Removes PostgreSQL's data directory.
-    pub fn wipe_data(&self, host: Host) -> Result<()> {
+    pub(crate) fn wipe_data(&self, host: Host) -> Result<()> {
         let path = self.directory(host).join("postgres/data");
         if path.exists() {
             fs::remove_dir_all(&path).with_context(|| format!("remove {}", path.display()))?;

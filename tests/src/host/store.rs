@@ -13,7 +13,7 @@ use crate::system::stores::{Server, Store};
 const MARKER: &str = "store";
 
 /// Every store uses etcd's ports, so that the same network rules apply. The last one is for Consul's DNS.
-pub const PORTS: [u16; 4] = [2379, 2380, 2381, 8600];
+pub(crate) const PORTS: [u16; 4] = [2379, 2380, 2381, 8600];
 
 /// The store of the lab in `root`.
 pub fn of(root: &Path) -> Store {

@@ -57,7 +57,7 @@ impl Volume {
     }
 
     /// Moves the files back to the original file system and unmounts the volume.
-    pub fn unmount(self) -> Result<()> {
+    pub(crate) fn unmount(self) -> Result<()> {
         let after = self.path.with_extension("after");
         fs::create_dir(&after)?;
         copy(&self.path, &after)?;
@@ -94,7 +94,7 @@ fn resize(lab: &str, host: Host, free_bytes: u64) -> Result<()> {
 }
 
 /// Unmounts any volumes that an interrupted test left in the named lab.
-pub fn release_all(lab: &str) {
+pub(crate) fn release_all(lab: &str) {
     crate::network::NODES.iter().for_each(|host| release(&directory(lab, *host)));
 }
 

@@ -82,7 +82,7 @@ impl Archive {
     }
 
     /// Makes `archive_command` sleep before each file.
-    pub fn set_delay(&self, seconds: f64) -> Result<()> {
+    pub(crate) fn set_delay(&self, seconds: f64) -> Result<()> {
         Ok(fs::write(format!("{}/delay", self.root), seconds.to_string())?)
     }
 
@@ -138,7 +138,7 @@ impl Archive {
 
     /// The command, without shell variables, that restores a backup into the data directory of `host`. `options` are
     /// pgBackRest's.
-    pub fn restore_backup_command(&self, host: &Shell, label: &str, options: &str) -> String {
+    pub(crate) fn restore_backup_command(&self, host: &Shell, label: &str, options: &str) -> String {
         if self.tool == Tool::Cp {
             return format!("cp -aT {label} {}/data", host.home().display());
         }
@@ -153,7 +153,7 @@ impl Archive {
     }
 
     /// Like [`Archive::restore`], with further options for `postgres`.
-    pub fn restore_with(&self, label: &str, more: &str) -> Result<Shell> {
+    pub(crate) fn restore_with(&self, label: &str, more: &str) -> Result<Shell> {
         self.client.sh("pg_ctl stop -m immediate || :; rm -rf data restore.log")?;
         let script = match self.tool {
             Tool::PgBackRest => format!("{} --set={label} restore", pgbackrest(&self.root)),

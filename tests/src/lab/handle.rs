@@ -140,7 +140,7 @@ impl Lab {
     }
 
     /// The election timeout of each running etcd process, in milliseconds.
-    pub fn etcd_election_timeouts(&self) -> Result<Vec<u64>> {
+    pub(crate) fn etcd_election_timeouts(&self) -> Result<Vec<u64>> {
         Ok(self
             .status()?
             .hosts
@@ -228,7 +228,7 @@ impl Lab {
     }
 
     /// The state of one host.
-    pub fn host_status(&self, host: Host) -> Result<HostStatus> {
+    pub(crate) fn host_status(&self, host: Host) -> Result<HostStatus> {
         let found = self.status()?.hosts.into_iter().find(|status| status.host == host);
         found.with_context(|| format!("no host {host}"))
     }
@@ -244,12 +244,12 @@ impl Lab {
     }
 
     /// Enables a service (start it and restart it on exit) or disables it (do not restart it).
-    pub fn set_enabled(&self, host: Host, service: Service, enabled: bool) -> Result<()> {
+    pub(crate) fn set_enabled(&self, host: Host, service: Service, enabled: bool) -> Result<()> {
         self.request(Request::Service(host, service, enabled)).map(drop)
     }
 
     /// Starts the agents of all nodes and returns the start time.
-    pub fn start_agents(&self) -> Result<Timestamp> {
+    pub(crate) fn start_agents(&self) -> Result<Timestamp> {
         let at = Timestamp::now();
         for host in NODES {
             if self.uses_init() {
@@ -261,7 +261,7 @@ impl Lab {
     }
 
     /// Replaces all network rules and returns the time at which they took effect.
-    pub fn set_rules(&self, rules: Vec<Rule>) -> Result<Timestamp> {
+    pub(crate) fn set_rules(&self, rules: Vec<Rule>) -> Result<Timestamp> {
         Ok(self.request(Request::Rules(rules))?.at)
     }
 

@@ -59,7 +59,7 @@ pub struct AgentLogs {
 
 impl AgentLogs {
     /// Starts at the current end of the logs of the named lab.
-    pub fn from_now(lab: &str) -> AgentLogs {
+    pub(crate) fn from_now(lab: &str) -> AgentLogs {
         let log = |host: Host| {
             let path = paths::lab_dir(lab).join(host.to_string()).join("agent.log");
             let length = std::fs::metadata(&path).map_or(0, |data| data.len());
@@ -99,14 +99,14 @@ impl AgentLogs {
     }
 
     /// The most expensive rejoin method that each node has used. Nodes that did not rejoin are omitted.
-    pub fn rejoin_methods(&self) -> Vec<(Host, RejoinMethod)> {
+    pub(crate) fn rejoin_methods(&self) -> Vec<(Host, RejoinMethod)> {
         let of_host = |(host, text): (Host, String)| Some((host, rejoin_steps(&text).max()?));
         self.texts().into_iter().filter_map(of_host).collect()
     }
 }
 
 /// The data directories that nodes have moved aside before a re-clone, by host and name.
-pub fn aside_directories(lab: &str) -> BTreeSet<(Host, OsString)> {
+pub(crate) fn aside_directories(lab: &str) -> BTreeSet<(Host, OsString)> {
     let of_host = |host: Host| {
         let directory = paths::lab_dir(lab).join(host.to_string()).join("postgres");
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();

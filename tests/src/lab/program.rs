@@ -32,7 +32,7 @@ impl Program {
     }
 
     /// Waits until a socket of the host listens on `port`. Opens no connection, which the program would count.
-    pub fn wait_listening(&self, port: u16) -> Result<()> {
+    pub(crate) fn wait_listening(&self, port: u16) -> Result<()> {
         let listens = || Ok(!self.shell.sh(&format!("ss -Hltn sport = :{port}"))?.is_empty());
         wait_until(&format!("port {port} is open"), TIMEOUT, listens).with_context(|| self.job.text())
     }
@@ -43,13 +43,13 @@ impl Program {
     }
 
     /// The CPU time of the program's current threads, in seconds.
-    pub fn cpu_seconds(&self) -> Result<f64> {
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
         let threads = self.shell.sh(&format!("cut -d ' ' -f 1 /proc/{}/task/*/schedstat", self.pid))?;
         threads.lines().map(|nanoseconds| Ok(nanoseconds.parse::<f64>()? / 1e9)).sum()
     }
 
     /// The program's resident memory, in bytes.
-    pub fn resident_bytes(&self) -> Result<u64> {
+    pub(crate) fn resident_bytes(&self) -> Result<u64> {
         let line = self.shell.sh(&format!("grep VmRSS /proc/{}/status", self.pid))?;
         Ok(line.split_whitespace().nth(1).context("no VmRSS")?.parse::<u64>()? * 1024)
     }

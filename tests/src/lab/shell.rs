@@ -56,7 +56,7 @@ impl Shell {
     }
 
     /// Makes all hosts of the lab use `program` in place of any other of that name.
-    pub fn add_program(&self, program: &Path) -> Result<()> {
+    pub(crate) fn add_program(&self, program: &Path) -> Result<()> {
         fs::create_dir_all(self.programs())?;
         let link = self.programs().join(program.file_name().context("no file name")?);
         if link.is_symlink() {
@@ -99,7 +99,7 @@ impl Shell {
     }
 
     /// Runs a program that may fail.
-    pub fn try_run(&self, args: &[&str]) -> Result<Output> {
+    pub(crate) fn try_run(&self, args: &[&str]) -> Result<Output> {
         self.spawn(args)?.wait(TIMEOUT)
     }
 
@@ -124,7 +124,7 @@ impl Shell {
     }
 
     /// Like [`Shell::sql_in`], but in the background.
-    pub fn spawn_sql(&self, database: &str, statements: &[&str]) -> Result<Job> {
+    pub(crate) fn spawn_sql(&self, database: &str, statements: &[&str]) -> Result<Job> {
         self.spawn(&psql(database, statements))
     }
 }
@@ -229,7 +229,7 @@ pub fn poll<T>(description: &str, seconds: u64, mut probe: impl FnMut() -> Resul
 }
 
 /// Like [`poll`], for a condition.
-pub fn poll_until(
+pub(crate) fn poll_until(
     description: &str,
     seconds: u64,
     mut condition: impl FnMut() -> Result<bool>,

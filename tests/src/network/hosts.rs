@@ -28,7 +28,7 @@ impl Host {
     }
 
     /// Another address that the switch delivers to the host. It is not assigned at first.
-    pub fn second_address(self) -> String {
+    pub(crate) fn second_address(self) -> String {
         Host(self.0 + 100).address()
     }
 

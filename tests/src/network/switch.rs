@@ -32,7 +32,7 @@ impl Switch {
     }
 
     /// Replaces all rules, effective from the next packet.
-    pub fn set_rules(&self, rules: Vec<Rule>) {
+    pub(crate) fn set_rules(&self, rules: Vec<Rule>) {
         *self.rules.lock().expect("rules") = rules;
     }
 

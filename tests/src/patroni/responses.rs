@@ -59,11 +59,11 @@ DELETE /restart
 DELETE /switchover"#;
 
 /// Each request with its response.
-pub struct Responses(Vec<(String, Response)>);
+pub(super) struct Responses(Vec<(String, Response)>);
 
 impl Responses {
     /// Sends all requests to the leader (the first member) and to a standby (the second).
-    pub fn of([leader, standby, _]: [&Node; 3]) -> Result<Responses> {
+    pub(super) fn of([leader, standby, _]: [&Node; 3]) -> Result<Responses> {
         let reads = PATHS
             .split(' ')
             .flat_map(|path| ["GET", "HEAD", "OPTIONS"].map(|method| format!("{method} {path}")));
@@ -82,7 +82,7 @@ impl Responses {
     }
 
     /// Compares these responses with Patroni's and returns the number of requests compared.
-    pub fn compare(&self, theirs: &Responses) -> Result<usize> {
+    pub(super) fn compare(&self, theirs: &Responses) -> Result<usize> {
         let describe = |((request, ours), (_, theirs)): (&(String, Response), &(String, Response))| {
             Some(format!("\n  {request}: {}", difference(ours, theirs)?))
         };

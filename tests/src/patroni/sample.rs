@@ -14,18 +14,18 @@ use crate::network::{CLIENT, NODES, SUBNET};
 use crate::system::postgres;
 
 /// The member names. They contain a dash to test quoting.
-pub const MEMBERS: [&str; 3] = ["pg-1", "pg-2", "pg-3"];
+pub(crate) const MEMBERS: [&str; 3] = ["pg-1", "pg-2", "pg-3"];
 
 /// The password of all roles, with many characters that need quoting. It is ASCII because Patroni cannot
 /// bootstrap otherwise.
-pub const PASSWORD: &str = r#"hush: it's "$a" \ #%@/"#;
+pub(crate) const PASSWORD: &str = r#"hush: it's "$a" \ #%@/"#;
 
 /// The port of the etcd that requires TLS. The other samples use the etcd of the cluster.
 const TLS_ETCD_PORT: u16 = 23_790;
 
 /// A variant of the sample configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sample {
+pub(crate) enum Sample {
     /// Asynchronous, with a password for REST.
     Plain,
     /// One self-signed certificate for etcd, REST, PostgreSQL and all their clients.
@@ -38,10 +38,10 @@ pub enum Sample {
 
 impl Sample {
     /// All variants.
-    pub const ALL: [Sample; 4] = [Sample::Plain, Sample::Tls, Sample::Synchronous, Sample::Quorum];
+    pub(crate) const ALL: [Sample; 4] = [Sample::Plain, Sample::Tls, Sample::Synchronous, Sample::Quorum];
 
     /// Runs `work` on a new cluster whose nodes have the sample's files. No agent is started yet.
-    pub fn run<T>(
+    pub(crate) fn run<T>(
         self,
         name: &str,
         options: &Options,
@@ -138,49 +138,49 @@ fn start_etcd_with_tls(cluster: &Cluster) -> Result<Job> {
 }
 
 /// The PostgreSQL port of a member. Like the REST ports, these are neither the default nor equal.
-pub fn port(node: &Node) -> u16 {
+pub(crate) fn port(node: &Node) -> u16 {
     15_430 + u16::from(node.host.0)
 }
 
 /// The data directory of a member. Its parent holds the Unix socket.
-pub fn data_dir(node: &Node) -> PathBuf {
+pub(crate) fn data_dir(node: &Node) -> PathBuf {
     node.data().join(node.name())
 }
 
 /// Sends a REST request to a member. `line` has the form `METHOD PATH [BODY]`.
-pub fn request(node: &Node, line: &str) -> Result<Response> {
+pub(crate) fn request(node: &Node, line: &str) -> Result<Response> {
     let mut args = line.splitn(3, ' ');
     let (method, path) = args.next().zip(args.next()).context("expected METHOD PATH [BODY]")?;
     node.rest_text(method, path, args.next().map(str::to_owned))
 }
 
 /// The nodes of a cluster that has a sample's files, operated with Patroni's command lines.
-pub struct Members<'a> {
+pub(crate) struct Members<'a> {
     pub cluster: &'a Cluster,
     pub nodes: [Node; 3],
 }
 
 impl Members<'_> {
     /// Starts a member's agent with the configuration file as the only argument.
-    pub fn start_agent(&self, node: &Node) -> Result<()> {
+    pub(crate) fn start_agent(&self, node: &Node) -> Result<()> {
         node.install_command(&self.cluster.lab().agent().display().to_string())?;
         node.start_once()
     }
 
     /// Starts all agents at once, and returns the leader of the healthy cluster.
-    pub fn start_agents(&self) -> Result<&Node> {
+    pub(crate) fn start_agents(&self) -> Result<&Node> {
         self.nodes.iter().try_for_each(|node| self.start_agent(node))?;
         self.wait_for_all()
     }
 
     /// Runs a `primacy` command with patronictl's syntax, and returns its output.
-    pub fn primacy(&self, node: &Node, args: &str) -> Result<String> {
+    pub(crate) fn primacy(&self, node: &Node, args: &str) -> Result<String> {
         let program = [&self.cluster.lab().agent().display().to_string(), "-c", &node.config_file()];
         node.run(&program.into_iter().chain(args.split(' ')).collect::<Vec<_>>())
     }
 
     /// Waits until `list` shows a leader from which the others stream, and returns the leader.
-    pub fn wait_for_all(&self) -> Result<&Node> {
+    pub(crate) fn wait_for_all(&self) -> Result<&Node> {
         retry("a healthy cluster", TIMEOUT, || {
             let members: Vec<Member> =
                 serde_json::from_str(&self.primacy(&self.nodes[0], "list batman -f json")?)?;
@@ -200,14 +200,14 @@ impl Members<'_> {
     }
 
     /// All members, with `leader` first.
-    pub fn beginning_with(&self, leader: &Node) -> [&Node; 3] {
+    pub(crate) fn beginning_with(&self, leader: &Node) -> [&Node; 3] {
         let mut nodes = self.nodes.each_ref();
         nodes.sort_by_key(|node| *node != leader);
         nodes
     }
 
     /// Waits until a query returns `expected` on every member.
-    pub fn wait_for_result(&self, query: &str, expected: &str) -> Result<()> {
+    pub(crate) fn wait_for_result(&self, query: &str, expected: &str) -> Result<()> {
         self.nodes.iter().try_for_each(|node| {
             retry(&format!("`{query}` returns {expected} on {node:?}"), TIMEOUT, || {
                 let found = node.value(query)?;

@@ -23,14 +23,14 @@ fn mount_in_line(line: &str) -> Option<PathBuf> {
 ///
 /// A chroot or container can share the cgroup hierarchy and run a different lab of the same name. The
 /// directory name therefore includes the device and inode of /var/tmp.
-pub fn lab_root(name: &str) -> Option<PathBuf> {
+pub(crate) fn lab_root(name: &str) -> Option<PathBuf> {
     let files = fs::metadata("/var/tmp").ok()?;
     let directory = format!("primacy-lab-{name}-{:x}-{:x}", files.dev(), files.ino());
     Some(mount_point()?.join(directory))
 }
 
 /// Creates the cgroup for a host's agent and delegates it to the user postgres.
-pub fn delegate(lab: &Path, host: &str) -> Option<PathBuf> {
+pub(crate) fn delegate(lab: &Path, host: &str) -> Option<PathBuf> {
     let directory = lab.join(host);
     fs::create_dir_all(&directory).ok()?;
     let (user, group) = paths::user("postgres")?;
@@ -42,7 +42,7 @@ pub fn delegate(lab: &Path, host: &str) -> Option<PathBuf> {
 }
 
 /// Kills the processes in a cgroup and removes it with its descendants. Gives up after 5 s.
-pub fn remove(directory: &Path) {
+pub(crate) fn remove(directory: &Path) {
     for _ in 0..100 {
         let _ = fs::write(directory.join("cgroup.kill"), "1");
         remove_once(directory);

@@ -15,7 +15,7 @@ use crate::system::processes::{self, Signal, send};
 
 /// A host that can be powered on and off.
 #[derive(Debug)]
-pub struct Machine {
+pub(super) struct Machine {
     host: Host,
     namespace: PathBuf,
     cgroup: Option<PathBuf>,
@@ -32,12 +32,12 @@ struct Running {
 
 impl Machine {
     /// Creates a powered-off host with etcd enabled.
-    pub fn new(host: Host, namespace: PathBuf, cgroup: Option<PathBuf>) -> Machine {
+    pub(super) fn new(host: Host, namespace: PathBuf, cgroup: Option<PathBuf>) -> Machine {
         Machine { host, namespace, cgroup, enabled: BTreeSet::from([Service::Etcd]), running: None }
     }
 
     /// The PID of the host's init process in the supervisor's PID namespace; `None` if the host is off.
-    pub fn init(&mut self) -> Option<i32> {
+    pub(super) fn init(&mut self) -> Option<i32> {
         let running = self.running.as_mut()?;
         if let Ok(Some(_)) = running.unshare.try_wait() {
             self.running = None;
@@ -46,7 +46,7 @@ impl Machine {
     }
 
     /// Powers the host on or off.
-    pub fn power(&mut self, settings: &Settings, on: bool) -> Result<()> {
+    pub(super) fn power(&mut self, settings: &Settings, on: bool) -> Result<()> {
         match (on, self.init()) {
             (true, None) => self.power_on(settings),
             (false, Some(_)) => {
@@ -59,7 +59,7 @@ impl Machine {
 
     /// Enables a service (start it and restart it on exit) or disables it (do not restart it). The setting
     /// survives power cycles.
-    pub fn set_enabled(&mut self, settings: &Settings, service: Service, enabled: bool) -> Result<()> {
+    pub(crate) fn set_enabled(&mut self, settings: &Settings, service: Service, enabled: bool) -> Result<()> {
         if enabled {
             self.enabled.insert(service);
         } else {

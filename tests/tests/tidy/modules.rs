@@ -10,11 +10,11 @@ use std::path::Path;
 use syn::visit::{self, Visit};
 
 /// A module path from the crate root, or a path as written in the source.
-pub type Segments = Vec<String>;
+pub(super) type Segments = Vec<String>;
 
 /// The module that defines a referenced item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub(super) enum Target {
     Local(Segments),
     /// The first segment of a path that leaves the crate.
     External(String),
@@ -22,7 +22,7 @@ pub enum Target {
 
 /// A use of `item` in module `from`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reference {
+pub(super) struct Reference {
     pub from: Segments,
     pub to: Target,
     pub item: String,
@@ -38,16 +38,16 @@ struct Module {
 }
 
 #[derive(Default)]
-pub struct Crate(BTreeMap<Segments, Module>);
+pub(super) struct Crate(BTreeMap<Segments, Module>);
 
 impl Crate {
     /// Loads the crate whose root file is `root`.
-    pub fn load(root: &Path) -> Crate {
+    pub(super) fn load(root: &Path) -> Crate {
         Crate::from_syntax(&parse(root), root.parent().expect("a crate root is in a directory"))
     }
 
     /// Loads the agent's crates as one. Each imports the modules of the lower ones at its root, so their paths agree.
-    pub fn load_agent() -> Crate {
+    pub(super) fn load_agent() -> Crate {
         let roots = [
             "base/src/lib.rs",
             "store/src/lib.rs",
@@ -58,7 +58,7 @@ impl Crate {
         Crate(roots.iter().flat_map(|file| Crate::load(&root().join("agent").join(file)).0).collect())
     }
 
-    pub fn from_syntax(root: &syn::File, directory: &Path) -> Crate {
+    pub(super) fn from_syntax(root: &syn::File, directory: &Path) -> Crate {
         let mut tree = Crate::default();
         tree.add(Vec::new(), &root.items, directory);
         tree
@@ -91,7 +91,7 @@ impl Crate {
     }
 
     /// All references, except a module's re-exports of its own descendants.
-    pub fn references(&self) -> BTreeSet<Reference> {
+    pub(super) fn references(&self) -> BTreeSet<Reference> {
         let mut references = BTreeSet::new();
         for (from, module) in &self.0 {
             for (path, is_reexport) in &module.paths {
@@ -148,7 +148,7 @@ impl Crate {
 }
 
 /// Whether the attributes mark code for tests.
-pub fn is_excluded(attributes: &[syn::Attribute]) -> bool {
+pub(super) fn is_excluded(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().filter_map(|attribute| attribute.meta.require_list().ok()).any(|list| {
         let arguments = list.tokens.to_string();
         let test_only =

@@ -109,7 +109,7 @@ impl Backup {
 }
 
 /// Whether `name` is usable in a file name, in a section header and in a shell command.
-pub fn is_stanza(name: &str) -> bool {
+pub(crate) fn is_stanza(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
     !name.is_empty() && name.chars().all(is_allowed) && !name.starts_with(['.', '-']) && name != "global"
 }

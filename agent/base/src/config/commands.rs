@@ -5,7 +5,7 @@ use super::raw;
 use std::collections::BTreeMap;
 
 /// The program and arguments for each event, such as `on_role_change` or `pre_promote`.
-pub type CallbackCommands = BTreeMap<String, Vec<String>>;
+pub(super) type CallbackCommands = BTreeMap<String, Vec<String>>;
 
 /// Splits each command into words as a shell would. The member's own commands override the cluster-wide ones.
 pub(super) fn config(file: &raw::File, errors: &mut Errors) -> CallbackCommands {

@@ -221,7 +221,7 @@ impl Methods {
 }
 
 /// The names in a list of methods, which may also be one comma-separated string.
-pub fn method_names(list: &Value) -> Vec<String> {
+pub(crate) fn method_names(list: &Value) -> Vec<String> {
     let names = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
     names
         .iter()

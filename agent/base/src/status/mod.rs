@@ -287,7 +287,7 @@ impl Overview {
     }
 
     /// Set while this member may have commits that the leader lacks: the finding and the operator's choices.
-    pub fn unique_commits(&self) -> Option<&String> {
+    pub(crate) fn unique_commits(&self) -> Option<&String> {
         self.kept_wal.commits.as_ref()
     }
 

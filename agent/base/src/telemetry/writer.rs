@@ -12,7 +12,7 @@ const QUEUE_LINES_MAX: u64 = 4_096;
 
 /// A queue of lines for one destination. Clones share the queue.
 #[derive(Clone)]
-pub struct NonBlockingWriter {
+pub(super) struct NonBlockingWriter {
     lines: Sender<Vec<u8>>,
     counters: Arc<Counters>,
 }
@@ -28,7 +28,7 @@ struct Counters {
 
 impl NonBlockingWriter {
     /// Writes lines to `sink` on a thread of its own.
-    pub fn new(name: &str, sink: impl Write + Send + 'static) -> std::io::Result<NonBlockingWriter> {
+    pub(super) fn new(name: &str, sink: impl Write + Send + 'static) -> std::io::Result<NonBlockingWriter> {
         let (lines, queue) = channel();
         let counters = Arc::new(Counters { capacity: QUEUE_LINES_MAX.into(), ..Counters::default() });
         let shared = counters.clone();
@@ -40,24 +40,24 @@ impl NonBlockingWriter {
     }
 
     /// Changes the capacity of the queue.
-    pub fn set_capacity(&self, lines: usize) {
+    pub(crate) fn set_capacity(&self, lines: usize) {
         self.counters.capacity.store(lines as u64, Ordering::Relaxed);
     }
 
     /// Queues a line, or drops it if the queue is full.
-    pub fn send(&self, line: Vec<u8>) {
+    pub(super) fn send(&self, line: Vec<u8>) {
         let Counters { capacity, sent, dropped, .. } = &*self.counters;
         let is_queued = self.backlog() < capacity.load(Ordering::Relaxed) && self.lines.send(line).is_ok();
         if is_queued { sent } else { dropped }.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The number of lines lost so far to a full queue or a write error.
-    pub fn dropped(&self) -> u64 {
+    pub(super) fn dropped(&self) -> u64 {
         self.counters.dropped.load(Ordering::Relaxed)
     }
 
     /// Waits up to `timeout` until all queued lines have been written.
-    pub fn flush(&self, timeout: Duration) {
+    pub(super) fn flush(&self, timeout: Duration) {
         let end = Instant::now() + timeout;
         while self.backlog() > 0 && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(2));

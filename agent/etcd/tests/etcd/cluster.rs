@@ -14,7 +14,7 @@ use crate::ports::reserve_port;
 /// The time allowed for a cluster to start or elect a leader on a loaded machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     members: Vec<Member>,
     directory: PathBuf,
     security: Security,
@@ -22,7 +22,7 @@ pub struct Cluster {
 
 /// The TLS and authentication settings of a test cluster.
 #[derive(Clone, Default)]
-pub struct Security {
+pub(crate) struct Security {
     /// Additional command-line arguments for the members.
     pub arguments: Vec<String>,
     /// The clients' TLS settings.
@@ -37,12 +37,12 @@ struct Member {
 
 impl Cluster {
     /// Starts a cluster of `size` members and waits until it accepts writes.
-    pub async fn start(size: usize) -> Cluster {
+    pub(crate) async fn start(size: usize) -> Cluster {
         Cluster::start_secured(Security::default(), size).await
     }
 
     /// Like `start`, with TLS or authentication settings.
-    pub async fn start_secured(security: Security, size: usize) -> Cluster {
+    pub(crate) async fn start_secured(security: Security, size: usize) -> Cluster {
         let directory = new_directory();
         let ports: Vec<(u16, u16)> = (0..size).map(|_| (reserve_port(), reserve_port())).collect();
         let members = (0..size).map(|index| Member::start(index, &ports, &directory, &security)).collect();
@@ -51,28 +51,28 @@ impl Cluster {
         cluster
     }
 
-    pub fn endpoint(&self, member: usize) -> &Endpoint {
+    pub(crate) fn endpoint(&self, member: usize) -> &Endpoint {
         &self.members[member].endpoint
     }
 
     /// A client that uses these members, in this order.
-    pub fn client_of(&self, members: &[usize]) -> Client {
+    pub(crate) fn client_of(&self, members: &[usize]) -> Client {
         Client::new(self.config(members)).expect("a client")
     }
 
     /// The configuration for a client of these members.
-    pub fn config(&self, members: &[usize]) -> Config {
+    pub(crate) fn config(&self, members: &[usize]) -> Config {
         let endpoints = members.iter().map(|member| self.endpoint(*member).to_string());
         Config { tls: self.security.tls.clone(), ..Config::new(endpoints) }
     }
 
     /// A client of all members.
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         self.client_of(&(0..self.members.len()).collect::<Vec<_>>())
     }
 
     /// The members' indexes, with the Raft leader first.
-    pub async fn by_role(&self) -> Vec<usize> {
+    pub(crate) async fn by_role(&self) -> Vec<usize> {
         let client = self.client();
         let mut order: Vec<usize> = (0..self.members.len()).collect();
         let leader = client.status(self.endpoint(0), soon()).await.expect("the status of a member").leader_id;
@@ -87,22 +87,22 @@ impl Cluster {
 
     /// Stops a member and waits until it has stopped; on a busy machine it could otherwise still answer a
     /// request.
-    pub fn freeze(&self, member: usize) {
+    pub(crate) fn freeze(&self, member: usize) {
         let pid = self.members[member].pid();
         kill_process(pid, Signal::STOP).expect("freeze a member");
         waitpid(Some(pid), WaitOptions::UNTRACED).expect("wait until the member has stopped");
     }
 
-    pub fn thaw(&self, member: usize) {
+    pub(crate) fn thaw(&self, member: usize) {
         kill_process(self.members[member].pid(), Signal::CONT).expect("thaw a member");
     }
 
-    pub fn kill(&mut self, member: usize) {
+    pub(crate) fn kill(&mut self, member: usize) {
         self.members[member].end();
     }
 
     /// Kills a cluster's only member and starts an empty cluster at its address.
-    pub async fn replace(&mut self, member: usize) {
+    pub(crate) async fn replace(&mut self, member: usize) {
         assert_eq!(self.members.len(), 1, "only a single-member cluster can be replaced");
         self.kill(member);
         let port =
@@ -183,11 +183,11 @@ impl Member {
 }
 
 /// The default deadline of one call.
-pub fn soon() -> Instant {
+pub(crate) fn soon() -> Instant {
     Instant::now() + Duration::from_secs(5)
 }
 
-pub fn new_directory() -> PathBuf {
+pub(crate) fn new_directory() -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let directory = std::env::temp_dir().join(format!("primacy-etcd-{}-{number}", std::process::id()));

@@ -63,7 +63,7 @@ pub(super) struct Device<F = File> {
 
 impl<F> Device<F> {
     /// The same device, with another handle to its file.
-    pub fn with<G>(&self, file: G) -> Device<G> {
+    pub(super) fn with<G>(&self, file: G) -> Device<G> {
         let Device { timeout, reset_at, coarse, postpone_at, supports_margin, .. } = *self;
         Device { file, timeout, reset_at, coarse, postpone_at, supports_margin }
     }
@@ -72,7 +72,12 @@ impl<F> Device<F> {
 impl Device {
     /// Opens the device, and schedules the reset as [`extend`](Device::extend) does. `lease` is the duration of a renewed lease
     /// in microseconds.
-    pub fn open(path: &Path, lease: u64, reset_at: u64, early: Option<u64>) -> Result<Device, Unusable> {
+    pub(super) fn open(
+        path: &Path,
+        lease: u64,
+        reset_at: u64,
+        early: Option<u64>,
+    ) -> Result<Device, Unusable> {
         usable(path).map_err(Unusable::Never)?;
         let name = path.display();
         let file = await_reader(|| OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path));
@@ -101,7 +106,7 @@ impl Device {
     ///
     /// Without an early reset, the device's timeout is set to the remaining whole seconds, so only a stall of that length
     /// resets a host whose lease is still valid. If the device rejects the new timeout, it keeps the previous one.
-    pub fn extend(&mut self, reset_at: u64, early: Option<u64>) {
+    pub(super) fn extend(&mut self, reset_at: u64, early: Option<u64>) {
         self.reset_at = self.reset_at.max(reset_at);
         let seconds = self.reset_at.saturating_sub(now_us()) / 1_000_000;
         let early = early
@@ -150,7 +155,7 @@ impl Device {
     }
 
     /// The work between two renewals: pings the device, or moves an imminent early reset to the lease deadline if `may_postpone`.
-    pub fn maintain(&mut self, may_postpone: bool) {
+    pub(super) fn maintain(&mut self, may_postpone: bool) {
         match self.postpone_at {
             None => self.ping(),
             Some(due) if may_postpone && now_us() >= due => self.extend(self.reset_at, None),
@@ -159,7 +164,7 @@ impl Device {
     }
 
     /// Writes the magic character `V`, after which the device can be closed without a reset.
-    pub fn disable(&mut self) {
+    pub(super) fn disable(&mut self) {
         if let Err(reason) = await_reader(|| self.file.write_all(b"V")) {
             log::emit(&format!("could not disable the watchdog, so it will reset this host: {reason}"));
         }
@@ -172,7 +177,7 @@ impl Device {
     }
 
     /// Whether a ping now would still reset the host no later than the lease deadline.
-    pub fn is_in_time(&self) -> bool {
+    pub(crate) fn is_in_time(&self) -> bool {
         now_us().saturating_add(self.timeout) <= self.reset_at
     }
 
@@ -185,7 +190,7 @@ impl Device {
     }
 
     /// The time until the next call of [`maintain`](Device::maintain).
-    pub fn pause(&self) -> Duration {
+    pub(super) fn pause(&self) -> Duration {
         if self.postpone_at.is_some() {
             return PING_INTERVAL;
         }

@@ -90,7 +90,7 @@ impl Context {
     }
 
     /// Reads from the core's latest state; `None` before the core's first input.
-    pub fn with_node<T>(&self, read: impl FnOnce(&Node) -> T) -> Option<T> {
+    pub(crate) fn with_node<T>(&self, read: impl FnOnce(&Node) -> T) -> Option<T> {
         self.status.node().as_deref().map(read)
     }
 
@@ -112,7 +112,7 @@ impl Context {
     }
 
     /// The timelines that lead to the current epoch. A standby fetches only these from the archive.
-    pub fn elected_history(&self) -> TimelineHistory {
+    pub(crate) fn elected_history(&self) -> TimelineHistory {
         self.with_node(|node| history(node.view(), node.view().epoch())).unwrap_or_default()
     }
 

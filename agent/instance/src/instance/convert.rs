@@ -30,6 +30,6 @@ pub fn failure(error: Error) -> Failure {
 }
 
 /// The failure of an operation that could not update the state file or the rewind marker.
-pub fn state_failure(error: impl std::fmt::Display) -> Failure {
+pub(crate) fn state_failure(error: impl std::fmt::Display) -> Failure {
     Failure::Other(format!("could not save the state of the data directory: {error}").into())
 }

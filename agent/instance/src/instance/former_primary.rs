@@ -26,7 +26,7 @@ struct Stored {
 }
 
 /// Follows the node's role for as long as the agent runs.
-pub async fn run(ctx: Context) {
+pub(super) async fn run(ctx: Context) {
     let path = ctx.run_dir.join(names::ROUTED);
     let mut changes = ctx.status.node_changed.subscribe();
     let source = path.clone();

@@ -74,7 +74,7 @@ pub async fn check_start(settings: &Settings, cluster_exists: bool) -> anyhow::R
 }
 
 /// The last check before `initdb`. The store may have changed, or been unreachable, since the agent started.
-pub fn check_initdb(settings: &Settings, directory: &Directory) -> anyhow::Result<()> {
+pub(crate) fn check_initdb(settings: &Settings, directory: &Directory) -> anyhow::Result<()> {
     let stored = directory.get().dynamic.clone();
     let stored = unsupported::in_dynamic(&stored.map_or(Value::Null, |stored| Value::Object(stored.section)));
     refuse(stored.iter())?;

@@ -31,7 +31,7 @@ struct SyncMode {
 }
 
 /// Tracks which settings have been applied.
-pub struct Reconfigurer {
+pub(super) struct Reconfigurer {
     ctx: Context,
     guard: Rc<GuardClient>,
     follower: Rc<Follower>,
@@ -45,7 +45,7 @@ pub struct Reconfigurer {
 
 impl Reconfigurer {
     /// Starts from `settings`, with which the adapter was created.
-    pub fn new(
+    pub(super) fn new(
         ctx: Context,
         guard: Rc<GuardClient>,
         follower: Rc<Follower>,
@@ -68,7 +68,7 @@ impl Reconfigurer {
     }
 
     /// Returns once a reload has replaced the settings that were applied last.
-    pub async fn changed(&self) {
+    pub(super) async fn changed(&self) {
         let applied = self.applied.borrow().clone();
         // The context holds the sender, so the channel cannot close.
         let _ = self.ctx.live.subscribe().wait_for(|current| !Arc::ptr_eq(current, &applied)).await;
@@ -76,7 +76,7 @@ impl Reconfigurer {
 
     /// Applies the current settings. Call this only between operations, so that a start or a promotion sees one
     /// synchronous mode throughout. If the call is cancelled, the next one completes the work.
-    pub async fn apply(&self) {
+    pub(super) async fn apply(&self) {
         self.update_watchdog();
         let old = self.applied.borrow().clone();
         let new = self.ctx.settings();
@@ -93,7 +93,7 @@ impl Reconfigurer {
     }
 
     /// On a leader, new lease timings take effect only with the next heartbeat, so they are read from the core.
-    pub fn update_watchdog(&self) {
+    pub(crate) fn update_watchdog(&self) {
         let policy = self.ctx.settings().watchdog_policy;
         self.ctx.with_node(|node| self.guard.set_watchdog_timing(node.config(), policy));
     }

@@ -24,61 +24,61 @@ struct State {
 }
 
 impl Requested {
-    pub fn new(initial: DesiredConfig) -> Requested {
+    pub(crate) fn new(initial: DesiredConfig) -> Requested {
         let desired = Arc::new(initial);
         let state = State { accepted: Arc::clone(&desired), desired, primary: false, deferred: false };
         Requested { state: Shared::new(state), change: Arc::default() }
     }
 
     /// Held while a configuration is being applied, because two concurrent changes would undo each other.
-    pub async fn exclusive(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn exclusive(&self) -> MutexGuard<'_, ()> {
         self.change.lock().await
     }
 
     /// The configuration for both roles.
-    pub fn desired(&self) -> Arc<DesiredConfig> {
+    pub(crate) fn desired(&self) -> Arc<DesiredConfig> {
         Arc::clone(&self.state.lock().desired)
     }
 
     /// The configuration for the server's current role.
-    pub fn for_role(&self) -> Arc<DesiredConfig> {
+    pub(crate) fn for_role(&self) -> Arc<DesiredConfig> {
         let state = self.state.lock();
         Arc::clone(state.desired.primary.as_ref().filter(|_| state.primary).unwrap_or(&state.desired))
     }
 
     /// Whether the configuration of a primary applies.
-    pub fn is_primary(&self) -> bool {
+    pub(crate) fn is_primary(&self) -> bool {
         self.state.lock().primary
     }
 
-    pub fn set_primary(&self, primary: bool) {
+    pub(crate) fn set_primary(&self, primary: bool) {
         self.state.lock().primary = primary;
     }
 
-    pub fn is_deferred(&self) -> bool {
+    pub(crate) fn is_deferred(&self) -> bool {
         self.state.lock().deferred
     }
 
-    pub fn is_applied(&self, config: &DesiredConfig) -> bool {
+    pub(crate) fn is_applied(&self, config: &DesiredConfig) -> bool {
         let state = self.state.lock();
         !state.deferred && *state.accepted == *config && *state.desired == *config
     }
 
     /// Replaces the configuration. It is deferred until a server accepts it.
-    pub fn request(&self, config: Arc<DesiredConfig>) {
+    pub(crate) fn request(&self, config: Arc<DesiredConfig>) {
         let mut state = self.state.lock();
         state.desired = config;
         state.deferred = true;
     }
 
-    pub fn accept(&self, config: Arc<DesiredConfig>) {
+    pub(crate) fn accept(&self, config: Arc<DesiredConfig>) {
         let mut state = self.state.lock();
         state.accepted = config;
         state.deferred = false;
     }
 
     /// Returns to the configuration that a server last accepted.
-    pub fn revert(&self) {
+    pub(crate) fn revert(&self) {
         let mut state = self.state.lock();
         state.desired = Arc::clone(&state.accepted);
         state.deferred = false;

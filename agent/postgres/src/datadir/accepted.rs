@@ -87,7 +87,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// The latest checkpoint of a data directory.
-    pub fn of(control: &ControlData) -> Origin {
+    pub(crate) fn of(control: &ControlData) -> Origin {
         Origin {
             system: control.system_id,
             timeline: control.checkpoint.timeline,

@@ -30,14 +30,14 @@ pub(crate) struct SlotFile(Vec<u8>);
 
 impl SlotFile {
     /// Returns `None` for a damaged file, a physical slot, or a slot that is still being created.
-    pub fn parse(bytes: Vec<u8>) -> Option<SlotFile> {
+    pub(crate) fn parse(bytes: Vec<u8>) -> Option<SlotFile> {
         let file = SlotFile(bytes);
         (file.is_intact() && file.is_logical() && file.is_persistent()).then_some(file)
     }
 
     /// Prepends the magic number and the checksum.
     #[cfg(any(test, fuzzing))]
-    pub fn with_header(contents: &[u8]) -> Vec<u8> {
+    pub(crate) fn with_header(contents: &[u8]) -> Vec<u8> {
         [&MAGIC.to_ne_bytes()[..], &crc32c(contents).to_ne_bytes(), contents].concat()
     }
 
@@ -55,22 +55,22 @@ impl SlotFile {
         self.word(PERSISTENCY_AT) == 0
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    pub fn restart_lsn(&self) -> u64 {
+    pub(crate) fn restart_lsn(&self) -> u64 {
         self.lsn(RESTART_LSN_AT)
     }
 
     /// With the `two_phase` option, the position from which transactions are decoded at their `PREPARE`.
-    pub fn two_phase_lsn(&self) -> Option<u64> {
+    pub(crate) fn two_phase_lsn(&self) -> Option<u64> {
         (self.0[TWO_PHASE_AT] != 0).then(|| self.lsn(TWO_PHASE_LSN_AT))
     }
 
     /// Sets whether PostgreSQL's slot synchronization maintains a failover slot. It refuses to take over a slot without
     /// this flag, and nothing else can advance a slot that has it. Any other slot loses the flag, which a promoted server keeps.
-    pub fn set_synced(&mut self, synced: bool) {
+    pub(crate) fn set_synced(&mut self, synced: bool) {
         if self.word(VERSION_AT) == FAILOVER_VERSION && self.0.len() > FAILOVER_AT {
             self.0[SYNCED_AT] = (synced && self.0[FAILOVER_AT] == 1).into();
             let checksum = crc32c(&self.0[VERSION_AT..]);
@@ -78,7 +78,7 @@ impl SlotFile {
         }
     }
 
-    pub fn plugin(&self) -> String {
+    pub(crate) fn plugin(&self) -> String {
         let name = self.0[PLUGIN_AT..].split(|byte| *byte == 0).next().unwrap_or_default();
         String::from_utf8_lossy(name).into_owned()
     }

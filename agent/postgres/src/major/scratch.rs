@@ -53,7 +53,7 @@ pub(super) struct Scratch {
 
 impl Scratch {
     /// Describes the directory `data_dir` for the programs in `bin_dir`, which are of this `version`.
-    pub fn new(
+    pub(super) fn new(
         member: &Settings,
         bin_dir: &Path,
         version: Version,
@@ -71,16 +71,16 @@ impl Scratch {
     }
 
     /// Marks the directory as the new version's.
-    pub fn for_new_version(self) -> Scratch {
+    pub(crate) fn for_new_version(self) -> Scratch {
         Scratch { is_new: true, ..self }
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(super) fn dir(&self) -> &Path {
         &self.settings.data_dir
     }
 
     /// Runs `initdb` with the options of the surveyed cluster.
-    pub async fn create(&self, survey: &Survey) -> Result<(), Error> {
+    pub(super) async fn create(&self, survey: &Survey) -> Result<(), Error> {
         let option = |name: &str, setting| format!("--{name}={}", survey.setting(setting));
         let mut options = vec![
             option("encoding", "encoding"),
@@ -117,7 +117,7 @@ impl Scratch {
     }
 
     /// Writes the configuration files.
-    pub async fn configure(&self, survey: &Survey) -> Result<(), Error> {
+    pub(super) async fn configure(&self, survey: &Survey) -> Result<(), Error> {
         let origins =
             survey.number("max_replication_slots").max(survey.number("max_active_replication_origins"));
         // PostgreSQL needs room for two segments.
@@ -160,13 +160,13 @@ impl Scratch {
     }
 
     /// The value of `unix_socket_directories`.
-    pub fn socket_directories(&self) -> String {
+    pub(crate) fn socket_directories(&self) -> String {
         identifier(&self.settings.run_dir.to_string_lossy())
     }
 
     /// Starts the server as `pg_upgrade` does. It outlives a cancellation, and is killed when the upgrade is
     /// discarded.
-    pub async fn start(&self) -> Result<(), Error> {
+    pub(super) async fn start(&self) -> Result<(), Error> {
         let Err(reason) = self.start_with("-b").await? else { return Ok(()) };
         let lacks_library =
             ["could not access file", "could not load library"].iter().any(|it| reason.contains(it));
@@ -179,7 +179,7 @@ impl Scratch {
     }
 
     /// Starts the server with these command-line `options`. The inner error is the reason in its log.
-    pub async fn start_with(&self, options: &str) -> Result<Result<(), String>, Error> {
+    pub(super) async fn start_with(&self, options: &str) -> Result<Result<(), String>, Error> {
         let path = self.dir().with_extension("log");
         files::remove(&path)?;
         if self.pg_ctl("start").args(["-o", options, "-l"]).arg(&path).finish(unlimited()).await?.succeeded {
@@ -189,11 +189,11 @@ impl Scratch {
     }
 
     /// The end of the server's log since its last start.
-    pub fn log(&self) -> String {
+    pub(super) fn log(&self) -> String {
         files::tail(&self.dir().with_extension("log"), 1 << 14)
     }
 
-    pub async fn stop(&self) -> Result<(), Error> {
+    pub(super) async fn stop(&self) -> Result<(), Error> {
         self.pg_ctl("stop").run(unlimited()).await.map(drop)
     }
 
@@ -203,19 +203,19 @@ impl Scratch {
 
     /// The `PGOPTIONS` for a program that connects to this server. It has the settings of the cluster's roles
     /// and databases.
-    pub fn session_options(&self) -> String {
+    pub(crate) fn session_options(&self) -> String {
         superuser_options(Some(self.version))
     }
 
     /// Runs a script, and returns the value of its last statement.
-    pub async fn value(&self, what: &'static str, script: &str) -> Result<String, Error> {
+    pub(super) async fn value(&self, what: &'static str, script: &str) -> Result<String, Error> {
         let config = session_config(&self.settings, "template1", Libraries::Skip);
         Sessions::value_in(&config, what, script, Repeat::Harmless, unlimited()).await
     }
 
     /// Runs `pg_upgrade --link` from `old` to this directory. Returns whether it has found later versions of
     /// extensions.
-    pub async fn upgrade_from(&self, old: &Scratch) -> Result<bool, Error> {
+    pub(crate) async fn upgrade_from(&self, old: &Scratch) -> Result<bool, Error> {
         // The new version knows all settings of the old one.
         let options = old.session_options();
         let new = &self.settings;

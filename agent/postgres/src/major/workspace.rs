@@ -104,7 +104,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Lists the entries `names` of `data_dir`, except temporary files. Of a tablespace, only this version's
     /// directory is listed.
-    pub fn read(data_dir: &Path, names: &[&str]) -> Result<Tree, Error> {
+    pub(super) fn read(data_dir: &Path, names: &[&str]) -> Result<Tree, Error> {
         let mut tree = Tree::default();
         for name in names {
             if *name != "pg_tblspc" {

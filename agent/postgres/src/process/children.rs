@@ -39,24 +39,24 @@ pub(crate) struct Child {
 
 impl Child {
     /// Whether this client backend has logged in as the role.
-    pub fn has_role(&self, role: &str) -> bool {
+    pub(crate) fn has_role(&self, role: &str) -> bool {
         self.title.strip_prefix(role).is_some_and(|rest| rest.starts_with(' '))
     }
 
     /// What the title of a client backend or WAL sender shows after the host. Empty if `update_process_title` is off.
-    pub fn activity(&self) -> &str {
+    pub(crate) fn activity(&self) -> &str {
         self.title.rsplit([')', ']']).next().unwrap_or_default().trim()
     }
 }
 
 impl Process {
     /// Whether the process is still a child of its parent, which it is until the parent has noticed its exit.
-    pub fn exists(self) -> bool {
+    pub(crate) fn exists(self) -> bool {
         field(self.pid, "status", "PPid") == Some(self.parent.to_string())
     }
 
     /// Sends a signal, unless the process has exited.
-    pub fn signal(self, signal: Signal) {
+    pub(crate) fn signal(self, signal: Signal) {
         let pid = Pid::from_raw(self.pid.cast_signed());
         if let Some(handle) = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
             && self.exists()

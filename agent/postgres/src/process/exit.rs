@@ -27,7 +27,7 @@ pub(crate) enum Exit {
 
 impl Process {
     /// A process whose state cannot be read counts as running.
-    pub fn exit(self) -> Exit {
+    pub(crate) fn exit(self) -> Exit {
         match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
             Ok(stat) => parse_exit(&stat).unwrap_or(Exit::Running),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Exit::Normal,
@@ -35,12 +35,12 @@ impl Process {
         }
     }
 
-    pub fn pidfd(self) -> Option<OwnedFd> {
+    pub(crate) fn pidfd(self) -> Option<OwnedFd> {
         pidfd_open(Pid::from_raw(self.pid.cast_signed())?, PidfdFlags::empty()).ok()
     }
 
     /// A duplicate of this backend's connection to its client. That needs the permission to trace the backend.
-    pub fn client_socket(self, port: u16) -> Option<OwnedFd> {
+    pub(crate) fn client_socket(self, port: u16) -> Option<OwnedFd> {
         let process = self.pidfd()?;
         let name = format!(".s.PGSQL.{port}");
         (3..INHERITED_FDS).find_map(|number| {

@@ -43,7 +43,7 @@ pub(crate) struct SenderWatch {
 
 impl SenderWatch {
     /// Records the result of a query.
-    pub fn observe(&mut self, replies: Vec<Reply>, now: Instant) {
+    pub(crate) fn observe(&mut self, replies: Vec<Reply>, now: Instant) {
         let before = std::mem::take(&mut self.senders);
         for reply in replies.into_iter().filter(|reply| self.members.contains(&reply.name)) {
             let unchanged = before.get(&reply.pid).filter(|known| known.reply.time == reply.time);
@@ -54,7 +54,7 @@ impl SenderWatch {
     }
 
     /// Continues without SQL. Each reply wakes its sender, so one that keeps sleeping has received none.
-    pub fn observe_processes(&mut self, now: Instant) {
+    pub(crate) fn observe_processes(&mut self, now: Instant) {
         self.senders.retain(|pid, sender| {
             let Some(sleeps) = field(*pid, "status", "voluntary_ctxt_switches") else { return false };
             match sender.sleeps.replace(sleeps.clone()) {
@@ -68,12 +68,12 @@ impl SenderWatch {
     }
 
     /// The last replies of the standbys that count as lost.
-    pub fn silent(&self) -> Vec<Reply> {
+    pub(crate) fn silent(&self) -> Vec<Reply> {
         self.senders.values().filter(|it| self.is_silent(it)).map(|it| it.reply.clone()).collect()
     }
 
     /// Whether `member` answers on any connection. Without a slot it can have several.
-    pub fn hears(&self, member: &str) -> bool {
+    pub(crate) fn hears(&self, member: &str) -> bool {
         self.senders.values().any(|it| it.reply.name == member && !self.is_silent(it))
     }
 

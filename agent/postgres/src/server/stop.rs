@@ -22,7 +22,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If the signal cannot be sent.
-    pub fn request_shutdown(&self) -> Result<(), Error> {
+    pub(crate) fn request_shutdown(&self) -> Result<(), Error> {
         self.postmaster.signal(Signal::INT).map(drop)
     }
 

@@ -8,7 +8,7 @@ pub(crate) struct Row(Vec<Option<String>>);
 
 impl Row {
     /// The first row in the answer to a script.
-    pub fn first(messages: &[SimpleQueryMessage]) -> Result<Option<Row>, tokio_postgres::Error> {
+    pub(crate) fn first(messages: &[SimpleQueryMessage]) -> Result<Option<Row>, tokio_postgres::Error> {
         for message in messages {
             if let SimpleQueryMessage::Row(row) = message {
                 let mut values = Vec::new();
@@ -22,20 +22,20 @@ impl Row {
     }
 
     /// The value in a column; `None` if it is null, or the row is shorter.
-    pub fn get(&self, column: usize) -> Option<&str> {
+    pub(crate) fn get(&self, column: usize) -> Option<&str> {
         self.0.get(column)?.as_deref()
     }
 
     /// Removes the last column, and returns its value.
-    pub fn pop(&mut self) -> Option<String> {
+    pub(crate) fn pop(&mut self) -> Option<String> {
         self.0.pop().flatten()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn iter(&self) -> std::slice::Iter<'_, Option<String>> {
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Option<String>> {
         self.0.iter()
     }
 }

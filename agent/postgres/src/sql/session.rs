@@ -80,13 +80,13 @@ impl From<tokio_postgres::Error> for SqlError {
 }
 
 impl SqlError {
-    pub fn during(self, what: &'static str) -> Error {
+    pub(crate) fn during(self, what: &'static str) -> Error {
         Error::Sql { what, why: self.message, state: self.state }
     }
 
     /// Whether a connection to another database may succeed. It cannot after an error of authorization,
     /// resources or server state (SQLSTATE classes 28, 53 and 57).
-    pub fn depends_on_database(&self) -> bool {
+    pub(crate) fn depends_on_database(&self) -> bool {
         self.state.as_ref().is_some_and(|state| !matches!(state.get(..2), Some("28" | "53" | "57")))
     }
 }
@@ -101,7 +101,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub async fn connect(config: &SessionConfig) -> Result<Session, SqlError> {
+    pub(crate) async fn connect(config: &SessionConfig) -> Result<Session, SqlError> {
         let failed = |why| SqlError { message: format!("error connecting to server: {why}"), state: None };
         let socket = UnixStream::connect(&config.socket).await.map_err(failed)?;
         let (client, connection) = config.login.connect_raw(Utf8Rows::new(socket), NoTls).await?;
@@ -113,12 +113,12 @@ impl Session {
         Ok(Session { client, task, prepared: Mutex::default() })
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
     /// Runs the script, and returns its first row. Returns `None` if the session turns out to be unusable and the script can be sent to another one.
-    pub async fn run(
+    pub(crate) async fn run(
         &self,
         script: &str,
         repeat: Repeat,

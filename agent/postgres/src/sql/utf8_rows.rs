@@ -21,7 +21,7 @@ pub(super) struct Utf8Rows {
 }
 
 impl Utf8Rows {
-    pub fn new(socket: UnixStream) -> Utf8Rows {
+    pub(super) fn new(socket: UnixStream) -> Utf8Rows {
         Utf8Rows { socket, received: BytesMut::new(), ready: BytesMut::new() }
     }
 

@@ -85,7 +85,7 @@ pub(crate) struct Program {
 
 impl Program {
     /// A hook, given as a program and its arguments. It inherits the agent's environment.
-    pub fn hook(name: &'static str, argv: &[String]) -> Program {
+    pub(crate) fn hook(name: &'static str, argv: &[String]) -> Program {
         let (program, argv) =
             argv.split_first().map_or(("true", argv), |(first, rest)| (first.as_str(), rest));
         let mut command = Command::from(primacy_process::command(program));
@@ -94,64 +94,68 @@ impl Program {
         Program { name, command }
     }
 
-    pub fn env(mut self, name: &str, value: &str) -> Program {
+    pub(crate) fn env(mut self, name: &str, value: &str) -> Program {
         self.command.env(name, value);
         self
     }
 
-    pub fn in_dir(mut self, dir: &std::path::Path) -> Program {
+    pub(crate) fn in_dir(mut self, dir: &std::path::Path) -> Program {
         self.command.current_dir(dir);
         self
     }
 
-    pub fn input_from(mut self, input: impl Into<Stdio>) -> Program {
+    pub(crate) fn input_from(mut self, input: impl Into<Stdio>) -> Program {
         self.command.stdin(input);
         self
     }
 
     /// Redirects standard output and standard error.
-    pub fn output_to(mut self, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Program {
+    pub(crate) fn output_to(mut self, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Program {
         self.command.stdout(out).stderr(err);
         self
     }
 
     /// Replaces the whole environment.
-    pub fn environment(mut self, variables: &[(String, String)]) -> Program {
+    pub(crate) fn environment(mut self, variables: &[(String, String)]) -> Program {
         self.command.env_clear().envs(variables.iter().cloned());
         self
     }
 
-    pub fn arg(mut self, arg: impl AsRef<OsStr>) -> Program {
+    pub(crate) fn arg(mut self, arg: impl AsRef<OsStr>) -> Program {
         self.command.arg(arg);
         self
     }
 
-    pub fn args(mut self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Program {
+    pub(crate) fn args(mut self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Program {
         self.command.args(args);
         self
     }
 
     /// Runs the program and returns its standard output. Fails if the program does.
-    pub async fn run(self, deadline: Instant) -> Result<String, Error> {
+    pub(crate) async fn run(self, deadline: Instant) -> Result<String, Error> {
         let finished = self.finish(deadline).await?;
         if finished.succeeded { Ok(finished.out) } else { Err(finished.into_error()) }
     }
 
     /// Runs the program with its output discarded, and returns its exit code; `None` if a signal ended it.
-    pub async fn code(mut self, deadline: Instant) -> Result<Option<i32>, Error> {
+    pub(crate) async fn code(mut self, deadline: Instant) -> Result<Option<i32>, Error> {
         self.command.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(self.status(deadline).await?.code())
     }
 
     /// As [`Program::code`], with standard error appended to `log`.
-    pub async fn code_logged(mut self, log: std::fs::File, deadline: Instant) -> Result<Option<i32>, Error> {
+    pub(crate) async fn code_logged(
+        mut self,
+        log: std::fs::File,
+        deadline: Instant,
+    ) -> Result<Option<i32>, Error> {
         self.command.stdout(Stdio::null()).stderr(log);
         Ok(self.status(deadline).await?.code())
     }
 
     /// Runs the program without capturing its output, and fails if the program does. Its background processes
     /// keep running.
-    pub async fn succeed(self, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn succeed(self, deadline: Instant) -> Result<(), Error> {
         let program = self.name;
         let status = self.status(deadline).await?;
         if status.success() { Ok(()) } else { Err(Error::Program { program, words: status.to_string() }) }
@@ -165,7 +169,7 @@ impl Program {
     }
 
     /// Starts the program as a [`Coprocess`].
-    pub fn coprocess(mut self) -> Result<Coprocess, Error> {
+    pub(crate) fn coprocess(mut self) -> Result<Coprocess, Error> {
         let child = self.command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut running = Running(child.map_err(Error::io(format!("run {}", self.name)))?);
         let (input, output) = running.0.stdin.take().zip(running.0.stdout.take()).expect("both are pipes");
@@ -173,7 +177,7 @@ impl Program {
     }
 
     /// Runs the program and captures its output. A non-zero exit status is not an error.
-    pub async fn finish(mut self, deadline: Instant) -> Result<ProgramOutput, Error> {
+    pub(crate) async fn finish(mut self, deadline: Instant) -> Result<ProgramOutput, Error> {
         let child = self.command.spawn().map_err(Error::io(format!("run {}", self.name)))?;
         let mut running = Running(child);
         let output = timeout_at(deadline, running.output()).await.map_err(|_| Error::TimedOut(self.name))?;
@@ -184,7 +188,7 @@ impl Program {
 
     /// Like [`Program::finish`], but passes each line of standard output to a callback instead of keeping it,
     /// because the output may not fit into memory. Lines are truncated to [`LINE_MAX`].
-    pub async fn stream_lines(
+    pub(crate) async fn stream_lines(
         mut self,
         deadline: Instant,
         on_line: impl FnMut(&str),
@@ -199,7 +203,7 @@ impl Program {
 
     /// Runs the program for as long as it makes progress. The callback gets each line of standard error, and
     /// returns true for progress reports, which are left out of error messages.
-    pub async fn watch(
+    pub(crate) async fn watch(
         mut self,
         tracker: &mut ProgressTracker,
         deadline: Instant,
@@ -223,7 +227,7 @@ pub(crate) struct Coprocess {
 
 impl Coprocess {
     /// Kills the program, and returns the end of its standard error.
-    pub async fn errors(&mut self) -> String {
+    pub(crate) async fn errors(&mut self) -> String {
         drop(self.running.0.start_kill());
         tail(&String::from_utf8_lossy(&read_tail(self.running.0.stderr.take()).await.unwrap_or_default()))
     }
@@ -239,18 +243,18 @@ pub(crate) struct ProgramOutput {
 
 impl ProgramOutput {
     /// Fails if the program failed.
-    pub fn success(self) -> Result<(), Error> {
+    pub(crate) fn success(self) -> Result<(), Error> {
         if self.succeeded { Ok(()) } else { Err(self.into_error()) }
     }
 
     /// Adds the cause of a failure that the program itself could not know.
-    pub fn with_cause(mut self, cause: Option<Error>) -> ProgramOutput {
+    pub(crate) fn with_cause(mut self, cause: Option<Error>) -> ProgramOutput {
         self.err.extend(cause.map(|cause| cause.to_string()));
         self
     }
 
     /// An error that quotes the end of the program's standard error.
-    pub fn into_error(self) -> Error {
+    pub(crate) fn into_error(self) -> Error {
         Error::Program { program: self.name, words: tail(&self.err) }
     }
 }

@@ -46,14 +46,18 @@ pub(crate) struct KeepAlive(Arc<AtomicBool>);
 
 impl KeepAlive {
     /// Counts as progress at the next [`ProgressTracker::observe`].
-    pub fn touch(&self) {
+    pub(crate) fn touch(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 impl ProgressTracker {
     /// Starts tracking an operation that counts as stalled after `stall_timeout` without progress.
-    pub fn new(shared: &SharedProgress, what: &'static str, stall_timeout: Duration) -> ProgressTracker {
+    pub(crate) fn new(
+        shared: &SharedProgress,
+        what: &'static str,
+        stall_timeout: Duration,
+    ) -> ProgressTracker {
         let began = Instant::now();
         let progress = Progress { what, began, done_bytes: 0, total_bytes: None, position: None };
         *lock(shared) = Some(progress.clone());
@@ -68,12 +72,12 @@ impl ProgressTracker {
     }
 
     /// The name of the operation.
-    pub fn what(&self) -> &'static str {
+    pub(crate) fn what(&self) -> &'static str {
         self.progress.what
     }
 
     /// Updates the reported progress. Any change resets the stall timer.
-    pub fn update(&mut self, change: impl FnOnce(&mut Progress)) {
+    pub(crate) fn update(&mut self, change: impl FnOnce(&mut Progress)) {
         let mut now = self.progress.clone();
         change(&mut now);
         if now != self.progress {
@@ -84,7 +88,7 @@ impl ProgressTracker {
     }
 
     /// Records a sample of a process's counters. Any change resets the stall timer.
-    pub fn record_sample(&mut self, counters: Option<String>) {
+    pub(crate) fn record_sample(&mut self, counters: Option<String>) {
         if counters.is_some() && counters != self.counters {
             self.counters = counters;
             self.last_progress = Instant::now();
@@ -92,22 +96,22 @@ impl ProgressTracker {
     }
 
     /// Resets the stall timer.
-    pub fn touch(&mut self) {
+    pub(crate) fn touch(&mut self) {
         self.last_progress = Instant::now();
     }
 
-    pub fn set_stall_timeout(&mut self, timeout: Duration) {
+    pub(crate) fn set_stall_timeout(&mut self, timeout: Duration) {
         self.stall_timeout = timeout;
     }
 
-    pub fn keep_alive(&self) -> KeepAlive {
+    pub(crate) fn keep_alive(&self) -> KeepAlive {
         self.keep_alive.clone()
     }
 
     /// Samples a process and counts its activity as progress. Waiting for the disk also counts: a long sync
     /// changes no counter, and a retry would wait for the same disk. After the last byte, `pg_basebackup`
     /// waits for its child to write the WAL.
-    pub fn observe(&mut self, pid: u32) {
+    pub(crate) fn observe(&mut self, pid: u32) {
         let read =
             |pid: &str, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let parent = pid.to_string();
@@ -125,7 +129,7 @@ impl ProgressTracker {
     }
 
     /// Fails if the operation has made no progress for the stall timeout.
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         if self.last_progress.elapsed() < self.stall_timeout {
             Ok(())
         } else {

@@ -27,13 +27,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// A password with characters that are special in SQL, connection strings and password files.
-pub const SECRET: &str = r"it's:a\secret";
+pub(crate) const SECRET: &str = r"it's:a\secret";
 
 /// The directory of the PostgreSQL programs under test; use it as `{BIN}` in a format string.
-pub const BIN: BinDir = BinDir;
+pub(crate) const BIN: BinDir = BinDir;
 
 /// Displays the directory that `PRIMACY_TEST_PG` selects: a path, or a major version in Debian's layout (default 15).
-pub struct BinDir;
+pub(crate) struct BinDir;
 
 impl std::fmt::Display for BinDir {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -45,7 +45,7 @@ impl std::fmt::Display for BinDir {
     }
 }
 
-pub fn soon() -> Instant {
+pub(crate) fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
@@ -54,7 +54,7 @@ static COPYING: Mutex<()> = Mutex::new(());
 
 /// Returns true if the caller should run the test itself. As root, it runs the named test as `postgres` and
 /// returns false.
-pub fn as_postgres(test: &str) -> bool {
+pub(crate) fn as_postgres(test: &str) -> bool {
     assert!(
         Path::new(&BIN.to_string()).join("postgres").exists(),
         "no PostgreSQL in {BIN}: install it, or set PRIMACY_TEST_PG to a major version or a bin directory"
@@ -83,13 +83,13 @@ pub fn as_postgres(test: &str) -> bool {
 }
 
 /// A [`Runner`] that starts and kills the postmaster without a guard, which has its own tests.
-pub struct DirectRunner {
+pub(crate) struct DirectRunner {
     data_dir: PathBuf,
     child: Mutex<Option<Child>>,
 }
 
 impl DirectRunner {
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         let mut child = self.child.lock().unwrap();
         child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_none())
     }
@@ -129,7 +129,7 @@ impl Runner for DirectRunner {
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub postgres: Postgres,
     pub runner: DirectRunner,
     pub root: PathBuf,
@@ -137,12 +137,12 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(name: &str) -> Node {
+    pub(crate) fn new(name: &str) -> Node {
         Node::with(name, &[], &[])
     }
 
     /// A node with additional `initdb` options and parameters.
-    pub fn with(name: &str, initdb: &[&str], parameters: &[(&str, &str)]) -> Node {
+    pub(crate) fn with(name: &str, initdb: &[&str], parameters: &[(&str, &str)]) -> Node {
         // These tests simulate no power failure, so they need no fsync.
         let parameters = [("shared_buffers", "16MB"), ("fsync", "off")].iter().chain(parameters);
         static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -186,23 +186,23 @@ impl Node {
     }
 
     /// A new handle to the same instance with changed settings, as a restarted agent would have.
-    pub fn with_settings(&self, change: impl FnOnce(&mut Settings)) -> Postgres {
+    pub(crate) fn with_settings(&self, change: impl FnOnce(&mut Settings)) -> Postgres {
         let mut settings = self.postgres.current_settings().as_ref().clone();
         change(&mut settings);
         Postgres::new(settings)
     }
 
     /// Replaces this node's handle with one that has changed settings.
-    pub fn reconfigured(mut self, change: impl FnOnce(&mut Settings)) -> Node {
+    pub(crate) fn reconfigured(mut self, change: impl FnOnce(&mut Settings)) -> Node {
         self.postgres = self.with_settings(change);
         self
     }
 
-    pub fn upstream(&self) -> Upstream {
+    pub(crate) fn upstream(&self) -> Upstream {
         Upstream { host: "127.0.0.1".into(), port: self.port }
     }
 
-    pub async fn inspected(&self) -> primacy_postgres::DataDirInfo {
+    pub(crate) async fn inspected(&self) -> primacy_postgres::DataDirInfo {
         match self.postgres.inspect(soon()).await.unwrap() {
             DataDirState::Present(present) => present,
             other => panic!("{other:?}"),
@@ -210,12 +210,12 @@ impl Node {
     }
 
     /// The path of the segment on timeline 1 that contains `lsn`, for a segment size of 1 MB.
-    pub fn segment(&self, lsn: u64) -> PathBuf {
+    pub(crate) fn segment(&self, lsn: u64) -> PathBuf {
         self.root.join(format!("data/pg_wal/00000001{:08X}{:08X}", lsn >> 32, (lsn & 0xffff_ffff) >> 20))
     }
 
     /// All segments, in order.
-    pub fn segments(&self) -> Vec<PathBuf> {
+    pub(crate) fn segments(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.root.join("data/pg_wal")).unwrap();
         let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
         paths.retain(|path| path.is_file());
@@ -224,13 +224,13 @@ impl Node {
     }
 
     /// Stops streaming and archive restore, and returns the final WAL position.
-    pub async fn sealed_position(&self, deadline: Instant) -> Position {
+    pub(crate) async fn sealed_position(&self, deadline: Instant) -> Position {
         self.postgres.stop_wal_sources(deadline).await.unwrap();
         self.position().await
     }
 
     /// Waits until this standby is streaming and has received the WAL up to `position`.
-    pub async fn wait_for_wal(&self, position: Position) {
+    pub(crate) async fn wait_for_wal(&self, position: Position) {
         let until = soon();
         loop {
             let probe = self.postgres.probe(soon()).await.unwrap();
@@ -244,7 +244,7 @@ impl Node {
     }
 
     /// Waits until exactly these standbys stream from this node.
-    pub async fn wait_for_standbys(&self, names: &[&str]) {
+    pub(crate) async fn wait_for_standbys(&self, names: &[&str]) {
         let until = soon();
         while !self.postgres.probe(soon()).await.unwrap().followers.keys().eq(names) {
             assert!(Instant::now() < until, "not followed by {names:?}");
@@ -252,27 +252,27 @@ impl Node {
         }
     }
 
-    pub async fn position(&self) -> Position {
+    pub(crate) async fn position(&self) -> Position {
         self.postgres.probe(soon()).await.unwrap().position
     }
 
-    pub async fn run_sql(&self, sql: &str) {
+    pub(crate) async fn run_sql(&self, sql: &str) {
         self.query(sql);
     }
 
     /// Runs SQL and returns its output, one line per row.
-    pub fn query(&self, sql: &str) -> String {
+    pub(crate) fn query(&self, sql: &str) -> String {
         let output = self.psql(sql).stderr(Stdio::inherit()).output().unwrap();
         assert!(output.status.success(), "{sql}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     /// Runs SQL in a background session.
-    pub fn session(&self, sql: &str) -> Child {
+    pub(crate) fn session(&self, sql: &str) -> Child {
         self.psql(sql).stdout(Stdio::null()).spawn().unwrap()
     }
 
-    pub fn psql(&self, sql: &str) -> Command {
+    pub(crate) fn psql(&self, sql: &str) -> Command {
         let mut psql = Command::new(format!("{BIN}/psql"));
         psql.args(["-X", "-q", "-A", "-t", "-h"]).arg(self.root.join("run"));
         psql.args(["-p", &self.port.to_string(), "-U", "postgres", "-c", sql]);
@@ -291,7 +291,7 @@ impl Drop for Node {
 }
 
 /// A proxy to `source` that silently stops forwarding replies after `bytes_max` bytes on each connection.
-pub fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
+pub(crate) fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let source = source.port;
@@ -320,16 +320,16 @@ pub fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
 }
 
 /// The node's server process with this `backend_type`.
-pub fn process(node: &Node, kind: &str) -> Pid {
+pub(crate) fn process(node: &Node, kind: &str) -> Pid {
     let pid = node.query(&format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'"));
     Pid::from_raw(pid.parse().unwrap()).unwrap()
 }
 
-pub async fn primary(name: &str) -> Node {
+pub(crate) async fn primary(name: &str) -> Node {
     start_new_primary(Node::new(name)).await
 }
 
-pub async fn start_new_primary(node: Node) -> Node {
+pub(crate) async fn start_new_primary(node: Node) -> Node {
     assert_eq!(node.postgres.inspect(soon()).await.unwrap(), DataDirState::Absent);
     node.postgres.initdb(&json!({"copy": 1}), soon()).await.unwrap();
     assert_eq!(node.inspected().await.position.timeline, 1);
@@ -339,11 +339,11 @@ pub async fn start_new_primary(node: Node) -> Node {
     node
 }
 
-pub async fn standby(name: &str, source: &Node) -> Node {
+pub(crate) async fn standby(name: &str, source: &Node) -> Node {
     join_as_standby(Node::new(name), source, &TimelineHistory::new()).await
 }
 
-pub async fn join_as_standby(node: Node, source: &Node, history: &TimelineHistory) -> Node {
+pub(crate) async fn join_as_standby(node: Node, source: &Node, history: &TimelineHistory) -> Node {
     node.postgres.clone_from(&source.upstream(), &json!({"copy": 2}), soon()).await.unwrap();
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
     node.postgres.follow(&source.upstream(), history, soon()).await.unwrap();
@@ -351,6 +351,6 @@ pub async fn join_as_standby(node: Node, source: &Node, history: &TimelineHistor
     node
 }
 
-pub fn runtime() -> tokio::runtime::Runtime {
+pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Returns a primary and a standby that lacks the primary's last update, and is about to be promoted.
-pub async fn diverged_pair(old: Node, name: &str) -> (Node, Node) {
+pub(crate) async fn diverged_pair(old: Node, name: &str) -> (Node, Node) {
     let elected = standby(name, &old).await;
     old.query("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 20000) AS n");
     elected.wait_for_wal(old.position().await).await;
@@ -22,14 +22,14 @@ pub async fn diverged_pair(old: Node, name: &str) -> (Node, Node) {
     (old, elected)
 }
 
-pub async fn elect(node: &Node) {
+pub(crate) async fn elect(node: &Node) {
     node.postgres.promote(2, soon()).await.unwrap();
     node.postgres.checkpoint(soon()).await.unwrap();
     node.query("UPDATE t SET held = 'won' WHERE n % 3 = 0");
 }
 
 /// Starts a rewound node, makes it follow `source`, and checks that both have the same rows.
-pub async fn assert_rejoins(node: &Node, source: &Node) {
+pub(crate) async fn assert_rejoins(node: &Node, source: &Node) {
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
     node.postgres.follow(&source.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
     node.wait_for_wal(source.position().await).await;

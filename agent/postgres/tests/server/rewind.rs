@@ -8,18 +8,18 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// A server with 1 MB segments that keeps no WAL beyond its own needs.
-pub fn without_spare_wal(name: &str) -> Node {
+pub(crate) fn without_spare_wal(name: &str) -> Node {
     let parameters = [("wal_keep_size", "0"), ("checkpoint_timeout", "1h"), ("log_checkpoints", "on")];
     Node::with(name, &["--wal-segsize=1"], &parameters)
 }
 
-pub fn switch_segments(node: &Node, count: usize) {
+pub(crate) fn switch_segments(node: &Node, count: usize) {
     node.query(&format!(
         "SELECT pg_logical_emit_message(false, 'x', 'x'), pg_switch_wal() FROM generate_series(1, {count})"
     ));
 }
 
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = soon();
     while !condition() {
         assert!(Instant::now() < end, "timed out: {what}");

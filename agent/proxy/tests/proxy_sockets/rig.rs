@@ -6,29 +6,29 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Generous, so that a busy machine does not fail a test.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A limit that no test reaches.
-pub const NEVER: Duration = Duration::from_secs(3600);
+pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
-pub const STARTUP: &[u8] = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
-pub const SSL_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
-pub const GSS_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x30";
-pub const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+pub(crate) const STARTUP: &[u8] = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
+pub(crate) const SSL_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
+pub(crate) const GSS_REQUEST: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x30";
+pub(crate) const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 /// A handshake message of three bytes, split into two records inside its header.
-pub const CLIENT_HELLO: &[u8] = b"\x16\x03\x01\0\x02\x01\0\x16\x03\x01\0\x05\0\x03abc";
+pub(crate) const CLIENT_HELLO: &[u8] = b"\x16\x03\x01\0\x02\x01\0\x16\x03\x01\0\x05\0\x03abc";
 
 /// A CancelRequest with a key of `length` bytes.
-pub fn cancel_request(length: usize) -> Vec<u8> {
+pub(crate) fn cancel_request(length: usize) -> Vec<u8> {
     [&(12 + length as u32).to_be_bytes()[..], b"\x04\xd2\x16\x2e\0\0\0\x07", &vec![0xab; length]].concat()
 }
 
 /// An ErrorResponse with this SQLSTATE.
-pub fn error(code: &str) -> Vec<u8> {
+pub(crate) fn error(code: &str) -> Vec<u8> {
     let body = format!("SFATAL\0C{code}\0Mnot now\0\0");
     [b"E", &(body.len() as u32 + 4).to_be_bytes()[..], body.as_bytes()].concat()
 }
 
-pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
@@ -36,27 +36,27 @@ pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("timed out") })
 }
 
 /// A proxy with one port. Its timeouts never expire unless a test shortens them.
-pub struct Rig {
+pub(crate) struct Rig {
     pub proxy: Proxy,
     pub address: SocketAddr,
 }
 
 impl Rig {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with(|_| {})
     }
 
-    pub fn with(adjust: impl FnOnce(&mut Limits)) -> Self {
+    pub(crate) fn with(adjust: impl FnOnce(&mut Limits)) -> Self {
         Self::balanced(Balance::default(), adjust)
     }
 
-    pub fn balanced(balance: Balance, adjust: impl FnOnce(&mut Limits)) -> Self {
+    pub(crate) fn balanced(balance: Balance, adjust: impl FnOnce(&mut Limits)) -> Self {
         let mut limits = Limits {
             hold_timeout: NEVER,
             connect_timeout: NEVER,
@@ -73,40 +73,40 @@ impl Rig {
         Self { proxy: Proxy::start(vec![listener], limits).unwrap(), address }
     }
 
-    pub fn route(&self, backends: &[&Fake]) {
+    pub(crate) fn route(&self, backends: &[&Fake]) {
         self.proxy.publish(0, route(backends, &[]));
     }
 
     /// Connects and sends `bytes`.
-    pub fn client(&self, bytes: &[u8]) -> Peer {
+    pub(crate) fn client(&self, bytes: &[u8]) -> Peer {
         let mut client = Peer::new(TcpStream::connect(self.address).unwrap());
         client.send(bytes);
         client
     }
 
     /// Opens a session that must go to `server`, and returns the client's and the server's end.
-    pub fn session(&self, server: &Fake) -> (Peer, Peer) {
+    pub(crate) fn session(&self, server: &Fake) -> (Peer, Peer) {
         let mut client = self.client(STARTUP);
         let backend = server.admit(&mut client);
         (client, backend)
     }
 
-    pub fn stats(&self) -> Stats {
+    pub(crate) fn stats(&self) -> Stats {
         self.proxy.stats(0)
     }
 
-    pub fn wait_held(&self, count: usize) {
+    pub(crate) fn wait_held(&self, count: usize) {
         wait_until("connections are held", || self.stats().held == count);
     }
 
-    pub fn wait_sessions(&self, count: usize) {
+    pub(crate) fn wait_sessions(&self, count: usize) {
         wait_until("the sessions are counted", || {
             self.stats().sessions.iter().map(|(_, n)| n).sum::<usize>() == count
         });
     }
 }
 
-pub fn route(backends: &[&Fake], keep: &[&Fake]) -> Route {
+pub(crate) fn route(backends: &[&Fake], keep: &[&Fake]) -> Route {
     let list = |servers: &[&Fake]| servers.iter().map(|server| server.backend.clone()).collect();
     let mut route = Route::to(list(backends));
     route.keep = list(keep);
@@ -114,21 +114,21 @@ pub fn route(backends: &[&Fake], keep: &[&Fake]) -> Route {
 }
 
 /// A server that does only what the test tells it to.
-pub struct Fake {
+pub(crate) struct Fake {
     pub backend: Backend,
     socket: TcpListener,
     _queue: Option<TcpStream>,
 }
 
 impl Fake {
-    pub fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let server = Self::refusing(name);
         server.listen();
         server
     }
 
     /// A server whose port is reserved, but refuses connections until [`Fake::listen`].
-    pub fn refusing(name: &str) -> Self {
+    pub(crate) fn refusing(name: &str) -> Self {
         use rustix::net::{AddressFamily, SocketType, bind, socket};
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
         bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -142,22 +142,22 @@ impl Fake {
     }
 
     /// A server whose accept queue is full, so that the kernel drops connection attempts.
-    pub fn unreachable(name: &str) -> Self {
+    pub(crate) fn unreachable(name: &str) -> Self {
         let server = Self::refusing(name);
         rustix::net::listen(&server.socket, 0).unwrap();
         Self { _queue: Some(TcpStream::connect(server.socket.local_addr().unwrap()).unwrap()), ..server }
     }
 
-    pub fn listen(&self) {
+    pub(crate) fn listen(&self) {
         rustix::net::listen(&self.socket, 1024).unwrap();
     }
 
-    pub fn try_accept(&self) -> Option<Peer> {
+    pub(crate) fn try_accept(&self) -> Option<Peer> {
         self.socket.accept().ok().map(|(stream, _)| Peer::new(stream))
     }
 
     /// Accepts a connection, which must begin with `bytes`.
-    pub fn accept(&self, bytes: &[u8]) -> Peer {
+    pub(crate) fn accept(&self, bytes: &[u8]) -> Peer {
         let mut peer = None;
         wait_until("the server gets a connection", || {
             peer = self.try_accept();
@@ -169,7 +169,7 @@ impl Fake {
     }
 
     /// Completes the startup of `client`, and returns the server's end.
-    pub fn admit(&self, client: &mut Peer) -> Peer {
+    pub(crate) fn admit(&self, client: &mut Peer) -> Peer {
         let mut backend = self.accept(STARTUP);
         backend.tell(client, AUTHENTICATION_OK);
         backend
@@ -177,7 +177,7 @@ impl Fake {
 }
 
 /// One end of a connection.
-pub struct Peer(pub TcpStream);
+pub(crate) struct Peer(pub TcpStream);
 
 impl Peer {
     fn new(stream: TcpStream) -> Self {
@@ -186,12 +186,12 @@ impl Peer {
         Self(stream)
     }
 
-    pub fn send(&mut self, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).unwrap();
     }
 
     #[track_caller]
-    pub fn expect(&mut self, bytes: &[u8]) {
+    pub(crate) fn expect(&mut self, bytes: &[u8]) {
         let mut received = vec![0; bytes.len()];
         self.0.read_exact(&mut received).unwrap();
         assert!(received == bytes, "received {}", received[..received.len().min(100)].escape_ascii());
@@ -199,14 +199,14 @@ impl Peer {
 
     /// Sends `bytes`, which must be the next that `other` receives.
     #[track_caller]
-    pub fn tell(&mut self, other: &mut Peer, bytes: &[u8]) {
+    pub(crate) fn tell(&mut self, other: &mut Peer, bytes: &[u8]) {
         self.send(bytes);
         other.expect(bytes);
     }
 
     /// Reads until the connection is closed or reset.
     #[track_caller]
-    pub fn rest(&mut self) -> Vec<u8> {
+    pub(crate) fn rest(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Err(error) = self.0.read_to_end(&mut bytes) {
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
@@ -216,7 +216,7 @@ impl Peer {
 
     /// Expects a well-formed ErrorResponse, and then the end of the connection.
     #[track_caller]
-    pub fn expect_error(&mut self, code: &str, text: &str) {
+    pub(crate) fn expect_error(&mut self, code: &str, text: &str) {
         let bytes = self.rest();
         assert!(bytes.starts_with(b"E") && bytes.ends_with(b"\0\0"), "{}", bytes.escape_ascii());
         assert_eq!(bytes[1..5], (bytes.len() as u32 - 1).to_be_bytes());
@@ -226,7 +226,7 @@ impl Peer {
 
     /// Asserts that the connection stays open and silent for a moment.
     #[track_caller]
-    pub fn expect_silence(&mut self) {
+    pub(crate) fn expect_silence(&mut self) {
         self.0.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         assert_eq!(self.0.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
         self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -235,7 +235,7 @@ impl Peer {
 
 /// Checks that a session carries bytes in both directions.
 #[track_caller]
-pub fn round_trip((client, backend): &mut (Peer, Peer)) {
+pub(crate) fn round_trip((client, backend): &mut (Peer, Peer)) {
     client.tell(backend, b"query");
     backend.tell(client, b"result");
 }

@@ -26,12 +26,12 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub fn new(max: usize) -> Connections {
+    pub(super) fn new(max: usize) -> Connections {
         Connections { all: Table::new(max), large: Table::new(LARGE_MAX) }
     }
 
     /// Counts `stream`. The caller must drop the connection when the second value is notified.
-    pub fn admit(&self, stream: TcpStream, client: IpAddr) -> (Connection, Arc<Notify>) {
+    pub(super) fn admit(&self, stream: TcpStream, client: IpAddr) -> (Connection, Arc<Notify>) {
         let evicted = Arc::new(Notify::new());
         let entry = self.all.insert(client, evicted.clone());
         let large = self.large.clone();
@@ -49,7 +49,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub fn client(&self) -> IpAddr {
+    pub(super) fn client(&self) -> IpAddr {
         self.entry.client
     }
 

@@ -351,17 +351,17 @@ mod properties;
 pub(super) mod tests {
     use super::*;
 
-    pub const SIZE: u64 = 16 << 20;
+    pub(crate) const SIZE: u64 = 16 << 20;
 
     /// Segment N is written from second 1000 N on, and archived at its end.
-    pub fn archive(segments: &[(u32, std::ops::Range<u64>)]) -> Archive {
+    pub(crate) fn archive(segments: &[(u32, std::ops::Range<u64>)]) -> Archive {
         let all = segments.iter().flat_map(|(timeline, numbers)| {
             numbers.clone().map(|it| ((*timeline, it), 1_000 * it as i64 + 999))
         });
         Archive { segment_size: SIZE, segments: all.collect(), histories: BTreeMap::new() }
     }
 
-    pub fn backup(timeline: u32, segment: u64) -> BackupSet {
+    pub(crate) fn backup(timeline: u32, segment: u64) -> BackupSet {
         let label = format!("{timeline}:{segment}");
         let ended = 1_000 * segment as i64 + 10;
         BackupSet {
@@ -374,7 +374,13 @@ pub(super) mod tests {
         }
     }
 
-    pub fn branch(archive: &mut Archive, timeline: u32, segment: u64, archived: i64, is_recovery: bool) {
+    pub(crate) fn branch(
+        archive: &mut Archive,
+        timeline: u32,
+        segment: u64,
+        archived: i64,
+        is_recovery: bool,
+    ) {
         let forks = vec![Position { timeline: 1, lsn: segment * SIZE + 100 }];
         archive.histories.insert(timeline, History { archived, forks, is_recovery });
     }

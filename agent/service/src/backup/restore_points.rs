@@ -94,7 +94,7 @@ pub(super) struct RestorePoint {
 
 impl RestorePoint {
     /// Reads a line of `pg_waldump`.
-    pub fn parse(line: &str) -> Option<RestorePoint> {
+    pub(super) fn parse(line: &str) -> Option<RestorePoint> {
         let (header, name) = line.split_once("desc: RESTORE_POINT ")?;
         let (_, rest) = header.split_once("lsn: ")?;
         let lsn = parse_lsn(rest.split(',').next()?)?;

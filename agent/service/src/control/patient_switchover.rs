@@ -36,7 +36,7 @@ pub(crate) struct PatientSwitchover<'a> {
 }
 
 impl PatientSwitchover<'_> {
-    pub async fn run(&self) -> Answer {
+    pub(crate) async fn run(&self) -> Answer {
         let PatientSwitchover { settings, status, directory, candidate, .. } = *self;
         let me = Some(settings.name.as_str());
         if let Err(refusal) = prepare(settings, status, directory, candidate, Requested::Switchover).await {

@@ -17,7 +17,7 @@ const AGREEMENT_TIME: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// The reason and the remedy.
-pub async fn check(
+pub(super) async fn check(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,

@@ -33,7 +33,7 @@ pub const BUSY: &str = "another operation is in progress on this member; check G
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Describes the first condition that does not hold, if any.
-pub fn unmet_condition(conditions: &RestartConditions, snapshot: &Overview) -> Option<&'static str> {
+pub(crate) fn unmet_condition(conditions: &RestartConditions, snapshot: &Overview) -> Option<&'static str> {
     // The leader counts as the primary even while its PostgreSQL is down.
     let is_leader = snapshot.node.as_deref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
     let role = patroni::role(snapshot.status(now()).as_ref());

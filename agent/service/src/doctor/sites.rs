@@ -25,10 +25,10 @@ pub(super) struct SiteFacts {
 
 impl SiteFacts {
     /// The diagnostic that has this value. [`Facts`](super::facts::Facts) cannot gain a field, so each member that answers has it.
-    pub const FIELD: &str = "sites";
+    pub(super) const FIELD: &str = "sites";
 
     /// `settings` must include the stored dynamic configuration.
-    pub fn new(settings: &Settings, snapshot: &Snapshot) -> SiteFacts {
+    pub(super) fn new(settings: &Settings, snapshot: &Snapshot) -> SiteFacts {
         let records = || snapshot.view.members.values();
         SiteFacts {
             sites: Sites::new(settings.cross_site(), sites::in_store(&snapshot.contents)),
@@ -41,7 +41,7 @@ impl SiteFacts {
         }
     }
 
-    pub fn attach(&self, members: &mut [Member]) {
+    pub(super) fn attach(&self, members: &mut [Member]) {
         for status in members.iter_mut().filter_map(|member| member.status.as_mut().ok()) {
             status.set_diagnostic(SiteFacts::FIELD, serde_json::json!(self));
         }

@@ -17,14 +17,14 @@ use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt as _;
 
 /// Reads Patroni's keys.
-pub async fn read_keys(settings: &Settings, snapshot: &Snapshot) -> Result<FormerKeys, Failure> {
+pub(super) async fn read_keys(settings: &Settings, snapshot: &Snapshot) -> Result<FormerKeys, Failure> {
     let keys = FormerKeys::read(&store_client(settings)?, settings, snapshot).await;
     keys.map_err(|error| Failure(Code::Unreachable, format!("cannot read from the store: {error}")))
 }
 
 /// All members of which Primacy or Patroni has left a trace. Where Patroni has kept only the address of the REST API,
 /// PostgreSQL is expected on that host, at this member's port.
-pub fn members(settings: &Settings, snapshot: &Snapshot, keys: &FormerKeys) -> Addresses {
+pub(super) fn members(settings: &Settings, snapshot: &Snapshot, keys: &FormerKeys) -> Addresses {
     let known = addresses::known(settings, &snapshot.contents, &snapshot.view);
     if adopt::cluster_exists(&snapshot.view) {
         return known;
@@ -45,7 +45,7 @@ pub fn members(settings: &Settings, snapshot: &Snapshot, keys: &FormerKeys) -> A
 
 /// The member that has led a cluster last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastLeader {
+pub(super) struct LastLeader {
     /// Its name, which Patroni does not always record.
     pub name: Option<String>,
     /// The cluster's system identifier.
@@ -59,7 +59,7 @@ pub struct LastLeader {
 
 impl LastLeader {
     /// According to Primacy's records, or else to Patroni's keys.
-    pub fn in_store(snapshot: &Snapshot, keys: &FormerKeys) -> Option<LastLeader> {
+    pub(super) fn in_store(snapshot: &Snapshot, keys: &FormerKeys) -> Option<LastLeader> {
         let view = &snapshot.view;
         let system = SystemId(keys.text("initialize")?.parse().ok()?);
         if !adopt::cluster_exists(view) {
@@ -80,17 +80,17 @@ impl LastLeader {
     }
 
     /// Its name for a message.
-    pub fn holder(&self) -> &str {
+    pub(super) fn holder(&self) -> &str {
         self.name.as_deref().unwrap_or("the last primary")
     }
 
     /// The one that `primacy remove` has saved on this host.
-    pub fn saved(settings: &Settings) -> Option<LastLeader> {
+    pub(super) fn saved(settings: &Settings) -> Option<LastLeader> {
         format::decode(&std::fs::read(settings.postgres.run_dir().join(LAST_LEADER)).ok()?).ok()
     }
 
     /// Saves it in the run directory, if this host has one. The file gets the directory's owner, because `remove` may run as root.
-    pub fn save(&self, settings: &Settings) -> anyhow::Result<()> {
+    pub(super) fn save(&self, settings: &Settings) -> anyhow::Result<()> {
         let run_dir = settings.postgres.run_dir();
         let Some(owner) = run_dir.metadata().ok().filter(|_| !settings.client_only) else { return Ok(()) };
         let path = run_dir.join(LAST_LEADER);
@@ -99,13 +99,13 @@ impl LastLeader {
     }
 
     /// Deletes the saved one, once a new cluster exists.
-    pub fn forget(settings: &Settings) {
+    pub(super) fn forget(settings: &Settings) {
         let _ = std::fs::remove_file(settings.postgres.run_dir().join(LAST_LEADER));
     }
 
     /// Whether `data` has all WAL that this leader has published. A later timeline alone does not show that: a standby may
     /// have been promoted while the leader continued.
-    pub fn is_contained_in(&self, data: &Data) -> bool {
+    pub(crate) fn is_contained_in(&self, data: &Data) -> bool {
         let ends = data.forks.range(..=data.position.epoch).map(|(_, fork)| fork).chain([&data.position]);
         ends.into_iter().any(|end| end.epoch == self.end.epoch && end.lsn >= self.end.lsn)
     }

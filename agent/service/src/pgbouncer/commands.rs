@@ -17,26 +17,26 @@ const MARKER: &str = "primacy_pause";
 const BATCH_BYTES_MAX: usize = 1_000;
 
 /// Commands that must run together.
-pub type Atomic = Vec<String>;
+pub(super) type Atomic = Vec<String>;
 
 /// The host and port of each entry of `[databases]`.
-pub type Destinations = BTreeMap<String, (String, u64)>;
+pub(super) type Destinations = BTreeMap<String, (String, u64)>;
 
 /// The pools that are paused together: one database, or all of them.
 #[derive(Debug)]
-pub struct Pools {
+pub(super) struct Pools {
     marker: String,
     database: Option<String>,
 }
 
 impl Pools {
     /// Sets the marker and pauses. If an operator has paused all of PgBouncer, both commands fail.
-    pub fn pause(&self) -> Atomic {
+    pub(super) fn pause(&self) -> Atomic {
         vec![format!("PAUSE {}", identifier(&self.marker)), self.command("PAUSE")]
     }
 
     /// Resumes and clears the marker.
-    pub fn resume(&self) -> Atomic {
+    pub(super) fn resume(&self) -> Atomic {
         vec![self.command("RESUME"), format!("RESUME {}", identifier(&self.marker))]
     }
 
@@ -46,7 +46,7 @@ impl Pools {
 }
 
 /// One result of `SHOW DATABASES`.
-pub struct Databases<'a> {
+pub(super) struct Databases<'a> {
     settings: &'a PgBouncer,
     rows: Vec<Row>,
     /// The groups that have their entries in PgBouncer, in the order of [`Observation::groups`].
@@ -57,7 +57,7 @@ pub struct Databases<'a> {
 
 impl<'a> Databases<'a> {
     /// Interprets the rows.
-    pub fn new(settings: &'a PgBouncer, rows: Vec<Row>) -> Databases<'a> {
+    pub(super) fn new(settings: &'a PgBouncer, rows: Vec<Row>) -> Databases<'a> {
         let single =
             |name: &String| Pools { marker: format!("{MARKER}_{name}"), database: Some(name.clone()) };
         let all = settings.databases.is_empty().then(|| Pools { marker: MARKER.to_owned(), database: None });
@@ -73,7 +73,7 @@ impl<'a> Databases<'a> {
     }
 
     /// The state as seen by the member `me`. `pools` is the result of `SHOW POOLS`.
-    pub fn observation(&self, me: &str, pools: &[Row]) -> Observation {
+    pub(super) fn observation(&self, me: &str, pools: &[Row]) -> Observation {
         let mut seen = Observation::default();
         for pools in &self.groups {
             let mut group = Group::default();
@@ -106,7 +106,7 @@ impl<'a> Databases<'a> {
 
     /// The PostgreSQL processes whose transactions [`observation`](Self::observation) counts. `servers` is the result of
     /// `SHOW SERVERS`.
-    pub fn busy_processes(&self, pools: &[Row], servers: &[Row]) -> Vec<u32> {
+    pub(crate) fn busy_processes(&self, pools: &[Row], servers: &[Row]) -> Vec<u32> {
         let is_awaited = |server: &&Row| {
             let is_own = |pool: &&Row| ["database", "user"].iter().all(|it| pool.text(it) == server.text(it));
             let is_session =
@@ -121,7 +121,7 @@ impl<'a> Databases<'a> {
     }
 
     /// The entries for this cluster's clients.
-    pub fn entries(&self) -> impl Iterator<Item = &Row> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Row> {
         let is_for_clients = |name: &str| name != ADMIN_DATABASE && !name.starts_with(MARKER);
         self.rows
             .iter()
@@ -129,7 +129,7 @@ impl<'a> Databases<'a> {
     }
 
     /// Where those entries lead.
-    pub fn destinations(&self) -> Destinations {
+    pub(crate) fn destinations(&self) -> Destinations {
         self.entries()
             .map(|row| (row.text("name").to_owned(), (row.text("host").to_owned(), row.number("port"))))
             .collect()
@@ -149,7 +149,11 @@ impl<'a> Databases<'a> {
     }
 
     /// Closes the connections to the previous primary, and returns their number.
-    pub async fn close_old_connections(&self, console: &mut Console, former: &Destinations) -> Result<usize> {
+    pub(crate) async fn close_old_connections(
+        &self,
+        console: &mut Console,
+        former: &Destinations,
+    ) -> Result<usize> {
         let mut servers = console.show("SERVERS").await?;
         self.retain_old(&mut servers, former);
         if servers.is_empty() {
@@ -195,22 +199,22 @@ impl<'a> Databases<'a> {
 }
 
 /// The server connections in a row of `SHOW POOLS` that have logged in.
-pub fn established_servers(pool: &Row) -> u64 {
+pub(crate) fn established_servers(pool: &Row) -> u64 {
     ["sv_active", "sv_idle", "sv_used", "sv_tested"].iter().map(|state| pool.number(state)).sum()
 }
 
 /// A value of `SHOW CONFIG` or `SHOW STATE`; empty if there is none.
-pub fn setting<'a>(rows: &'a [Row], key: &str) -> &'a str {
+pub(crate) fn setting<'a>(rows: &'a [Row], key: &str) -> &'a str {
     rows.iter().find(|row| row.text("key") == key).map_or("", |row| row.text("value"))
 }
 
 /// Loads another configuration file.
-pub fn repoint(file: &str) -> Atomic {
+pub(super) fn repoint(file: &str) -> Atomic {
     vec![format!("SET conffile = '{}'", file.replace('\'', "''")), "RELOAD".to_owned()]
 }
 
 /// Runs the commands in as few writes as possible, and returns PgBouncer's errors.
-pub async fn run(console: &mut Console, commands: Vec<Atomic>) -> Result<Vec<String>> {
+pub(super) async fn run(console: &mut Console, commands: Vec<Atomic>) -> Result<Vec<String>> {
     let mut errors = Vec::new();
     for batch in batches(commands) {
         errors.extend(console.run(&batch).await?);

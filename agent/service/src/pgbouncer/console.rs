@@ -16,40 +16,40 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 
 /// A TCP or TLS connection.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
 /// One row of a `SHOW` command. Columns are found by name, because their order differs between versions.
 #[derive(Debug, Default)]
-pub struct Row(pub BTreeMap<String, String>);
+pub(crate) struct Row(pub BTreeMap<String, String>);
 
 impl Row {
     /// The column's value; empty if it is null or does not exist.
-    pub fn text(&self, column: &str) -> &str {
+    pub(crate) fn text(&self, column: &str) -> &str {
         self.0.get(column).map_or("", String::as_str)
     }
 
     /// The column's value; 0 if it is not a number.
-    pub fn number(&self, column: &str) -> u64 {
+    pub(crate) fn number(&self, column: &str) -> u64 {
         self.text(column).parse().unwrap_or(0)
     }
 }
 
 /// An open connection. Its methods have no timeout, and it is unusable after one has failed or was cancelled.
-pub struct Console {
+pub(crate) struct Console {
     stream: Box<dyn Stream>,
     input: BytesMut,
 }
 
 impl Console {
     /// Wraps a connection on which no login has begun.
-    pub fn new(stream: Box<dyn Stream>) -> Console {
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Console {
         Console { stream, input: BytesMut::new() }
     }
 
     /// Runs `SHOW subject`.
-    pub async fn show(&mut self, subject: &str) -> Result<Vec<Row>> {
+    pub(crate) async fn show(&mut self, subject: &str) -> Result<Vec<Row>> {
         Ok(self.exchange(&[], subject).await?.0)
     }
 
@@ -57,18 +57,18 @@ impl Console {
     ///
     /// The commands are sent with one write. PgBouncer has a single thread, so it runs all of them or none, with nothing
     /// in between, if they fit in one TCP segment.
-    pub async fn run(&mut self, commands: &[String]) -> Result<Vec<String>> {
+    pub(crate) async fn run(&mut self, commands: &[String]) -> Result<Vec<String>> {
         Ok(self.exchange(commands, "VERSION").await?.1)
     }
 
     /// Waits until PgBouncer closes the connection. This method may be cancelled.
-    pub async fn closed(&mut self) {
+    pub(crate) async fn closed(&mut self) {
         // A late reply to `PAUSE` may arrive.
         while self.receive().await.is_ok() {}
     }
 
     /// Runs `before`, `SHOW subject` and `after` with one write, like [`run`](Self::run). It ignores the commands' errors.
-    pub async fn show_between(
+    pub(crate) async fn show_between(
         &mut self,
         before: &[String],
         subject: &str,
@@ -119,13 +119,13 @@ impl Console {
     }
 
     /// Sends encoded messages.
-    pub async fn send(&mut self, output: &[u8]) -> Result<()> {
+    pub(crate) async fn send(&mut self, output: &[u8]) -> Result<()> {
         self.stream.write_all(output).await?;
         Ok(self.stream.flush().await?)
     }
 
     /// Reads one message.
-    pub async fn receive(&mut self) -> Result<Message> {
+    pub(crate) async fn receive(&mut self) -> Result<Message> {
         const FOREIGN: &str = "the reply is not in the PostgreSQL protocol";
         loop {
             if let Some([_, length @ ..]) = self.input.first_chunk::<5>() {
@@ -141,7 +141,7 @@ impl Console {
 }
 
 /// The main text of an error.
-pub fn message(body: &ErrorResponseBody) -> String {
+pub(super) fn message(body: &ErrorResponseBody) -> String {
     let field = body.fields().find(|field| Ok(field.type_() == b'M')).ok().flatten();
     field.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()).unwrap_or_default()
 }

@@ -7,14 +7,14 @@ use crate::store::directory::Directory;
 use std::collections::BTreeMap;
 
 /// Makes a `*` entry visible in `SHOW DATABASES`, which lists only the names in use. It fails if there is no such entry.
-pub const REVEAL_WILDCARD: &str = "RECONNECT primacy_probe";
+pub(crate) const REVEAL_WILDCARD: &str = "RECONNECT primacy_probe";
 
 /// The address of each member's PostgreSQL.
 pub struct Members(BTreeMap<String, Address>);
 
 impl Members {
     /// Includes the members that are down.
-    pub fn known_to(directory: &Directory) -> Members {
+    pub(crate) fn known_to(directory: &Directory) -> Members {
         let contents = directory.get();
         let members = contents.last_seen.iter().chain(&contents.members);
         Members(members.filter_map(|(name, member)| Some((name.clone(), member.address()?))).collect())

@@ -15,13 +15,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
 /// The time limit of a connection attempt, a login, and one observation with its step.
-pub const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name of the admin console's database.
-pub const ADMIN_DATABASE: &str = "pgbouncer";
+pub(crate) const ADMIN_DATABASE: &str = "pgbouncer";
 
 /// Runs `work` where TLS files and password hashing cannot delay a heartbeat or a health check.
-pub async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> Result<T> {
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> Result<T> {
     let thread = primacy_process::spawn_blocking(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(work());
@@ -33,14 +35,14 @@ pub async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Se
 }
 
 /// Connects and logs in to the admin console.
-pub async fn open(address: &Address, settings: &PgBouncer) -> Result<Console> {
+pub(super) async fn open(address: &Address, settings: &PgBouncer) -> Result<Console> {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     let login = log_in(connect(address).await?, address, settings, ADMIN_DATABASE);
     tokio::time::timeout_at(deadline, login).await.context("no answer")?
 }
 
 /// Opens the TCP connection within [`TIMEOUT`].
-pub async fn connect(address: &Address) -> Result<TcpStream> {
+pub(super) async fn connect(address: &Address) -> Result<TcpStream> {
     let stream = tokio::time::timeout(TIMEOUT, primacy_net::connect_responsive(&address.host, address.port));
     let stream = stream.await.map_err(|_| primacy_net::timed_out(&address.host))??;
     stream.set_nodelay(true)?;
@@ -48,7 +50,7 @@ pub async fn connect(address: &Address) -> Result<TcpStream> {
 }
 
 /// Logs in to `database` as the admin user.
-pub async fn log_in(
+pub(super) async fn log_in(
     stream: TcpStream,
     address: &Address,
     settings: &PgBouncer,
@@ -62,7 +64,7 @@ pub async fn log_in(
 }
 
 /// Connects and logs in to the admin console at a Unix `socket`.
-pub async fn open_socket(socket: &Path, settings: &PgBouncer) -> Result<Console> {
+pub(crate) async fn open_socket(socket: &Path, settings: &PgBouncer) -> Result<Console> {
     let login = async {
         let console = Console::new(Box::new(UnixStream::connect(socket).await?));
         authenticate(console, settings, ADMIN_DATABASE).await

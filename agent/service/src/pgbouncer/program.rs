@@ -17,7 +17,7 @@ const PREPARES: Version = Version { major: 1, minor: 21 };
 const INSTALL: &str = "install the package pgbouncer; its own service is not needed";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version {
+pub(crate) struct Version {
     major: u32,
     minor: u32,
 }
@@ -40,14 +40,14 @@ impl fmt::Display for Version {
 
 /// A usable PgBouncer.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub(crate) struct Program {
     pub path: PathBuf,
     pub version: Version,
 }
 
 impl Program {
     /// Checks the `given` executable, or else the one that is installed. This function blocks.
-    pub fn find(given: Option<&Path>) -> Result<Program> {
+    pub(crate) fn find(given: Option<&Path>) -> Result<Program> {
         let path = match given {
             Some(path) => std::path::absolute(path)?,
             None => search().with_context(|| format!("PgBouncer is not installed; {INSTALL}"))?,
@@ -68,7 +68,7 @@ impl Program {
     }
 
     /// Whether clients can use prepared statements in transaction mode.
-    pub fn prepares_statements(&self) -> bool {
+    pub(crate) fn prepares_statements(&self) -> bool {
         self.version >= PREPARES
     }
 }

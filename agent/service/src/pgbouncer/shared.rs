@@ -25,7 +25,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Creates the state for a member that is not the primary.
-    pub fn new(settings: PgBouncer, me: String, status: StatusHandle) -> Shared {
+    pub(crate) fn new(settings: PgBouncer, me: String, status: StatusHandle) -> Shared {
         Shared {
             settings,
             me,
@@ -37,7 +37,7 @@ impl Shared {
     }
 
     /// Reads the member's state from the node, and wakes the tasks if it has changed.
-    pub fn refresh_member(&self) -> Member {
+    pub(crate) fn refresh_member(&self) -> Member {
         if let Some(node) = self.status.node() {
             let latest = self.member.borrow().following_node(&node, now());
             self.set_member(latest);
@@ -46,12 +46,12 @@ impl Shared {
     }
 
     /// Wakes the tasks if `latest` is a change.
-    pub fn set_member(&self, latest: Member) {
+    pub(crate) fn set_member(&self, latest: Member) {
         self.member.send_if_modified(|known| std::mem::replace(known, latest) != latest);
     }
 
     /// Keeps [`member`](Self::member) current. It never returns.
-    pub async fn watch_member(&self) {
+    pub(crate) async fn watch_member(&self) {
         let mut changes = self.status.node_changed.subscribe();
         loop {
             self.refresh_member();

@@ -24,7 +24,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state of the loop.
-pub struct Task<'a> {
+pub(crate) struct Task<'a> {
     shared: &'a Shared,
     address: &'a Address,
     controller: Controller,
@@ -44,7 +44,7 @@ pub struct Task<'a> {
 
 impl<'a> Task<'a> {
     /// Creates the task. It ignores earlier drain requests.
-    pub fn new(shared: &'a Shared, address: &'a Address) -> Task<'a> {
+    pub(crate) fn new(shared: &'a Shared, address: &'a Address) -> Task<'a> {
         let requests = shared.status.pgbouncer.requests.subscribe();
         let request = *requests.borrow();
         Task {
@@ -63,7 +63,7 @@ impl<'a> Task<'a> {
     }
 
     /// Controls the PgBouncer until the future is dropped.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             let (error, interval) = match self.open().await {
                 Ok(mut console) => {

@@ -80,17 +80,17 @@ impl Authority {
     }
 
     /// The CA's certificate, followed by the others that are trusted.
-    pub fn certificate_pem(&self) -> &str {
+    pub(crate) fn certificate_pem(&self) -> &str {
         &self.pem
     }
 
     /// The CA's private key.
-    pub fn key_pem(&self) -> String {
+    pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
     /// The key that signs messages for `purpose`. It is derived from the CA's key, so all members have the same one.
-    pub fn derived_key(&self, purpose: &str) -> hmac::Key {
+    pub(crate) fn derived_key(&self, purpose: &str) -> hmac::Key {
         let root = hmac::Key::new(hmac::HMAC_SHA256, self.key.serialized_der());
         hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&root, purpose.as_bytes()).as_ref())
     }

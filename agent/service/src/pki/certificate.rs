@@ -80,7 +80,7 @@ impl Certificate {
     }
 
     /// Parses all well-formed certificates in `pem`.
-    pub fn parse_all(pem: &str) -> Vec<Certificate> {
+    pub(crate) fn parse_all(pem: &str) -> Vec<Certificate> {
         let starts = pem.match_indices("-----BEGIN CERTIFICATE-----");
         starts.filter_map(|(at, _)| Certificate::parse(&pem[at..]).ok()).collect()
     }

@@ -19,8 +19,8 @@ pub use token::Token;
 /// The file of the CA's certificate in `primacy.tls.dir`.
 pub const CA_CERTIFICATE: &str = "ca.crt";
 /// The file of the CA's private key.
-pub const CA_KEY: &str = "ca.key";
+pub(crate) const CA_KEY: &str = "ca.key";
 /// The file of this member's certificate, which serves REST, etcd and PostgreSQL as server and as client.
 pub const MEMBER_CERTIFICATE: &str = "member.crt";
 /// The file of this member's private key.
-pub const MEMBER_KEY: &str = "member.key";
+pub(crate) const MEMBER_KEY: &str = "member.key";

@@ -62,7 +62,7 @@ static CACHE: Mutex<Option<Cached>> = Mutex::const_new(None);
 
 impl Keys {
     /// Reads the keys, unless that was done a moment ago.
-    pub async fn recent(settings: Arc<Settings>) -> Result<Arc<Keys>, String> {
+    pub(crate) async fn recent(settings: Arc<Settings>) -> Result<Arc<Keys>, String> {
         let mut cache = CACHE.lock().await;
         if let Some(cached) = cache.as_ref().filter(|cached| cached.at.elapsed() < CACHE_TIME) {
             return cached.keys.clone();
@@ -73,7 +73,7 @@ impl Keys {
     }
 
     /// Reads the keys for a client that has a token. The next request must be judged by the same files.
-    pub async fn current(settings: Arc<Settings>) -> Result<Arc<Keys>, String> {
+    pub(crate) async fn current(settings: Arc<Settings>) -> Result<Arc<Keys>, String> {
         *CACHE.lock().await = None;
         Keys::recent(settings).await
     }
@@ -100,7 +100,7 @@ impl Keys {
         Ok(keys)
     }
 
-    pub fn judge(&self, given: &str) -> KeyState {
+    pub(crate) fn judge(&self, given: &str) -> KeyState {
         let matches = |key: &String| secret::are_equal(key.as_bytes(), given.as_bytes());
         if self.of_authority.iter().chain(&self.configured).any(matches) {
             KeyState::Current

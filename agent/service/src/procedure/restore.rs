@@ -36,7 +36,7 @@ pub(super) enum Task {
 
 impl Task {
     /// `None` for a stage in which no member has work.
-    pub fn of(stage: &Stage, is_source: bool) -> Option<Task> {
+    pub(super) fn of(stage: &Stage, is_source: bool) -> Option<Task> {
         match stage {
             Stage::Check if is_source => Some(Task::CheckSource),
             Stage::Check => Some(Task::CheckStandby),

@@ -24,7 +24,7 @@ const ERRORS_MAX: usize = 16;
 
 /// A member's PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub(super) struct Server {
     /// The member's name.
     pub name: Name,
     /// Its `postgresql.connect_address`.
@@ -32,14 +32,14 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn backend(&self) -> Backend {
+    pub(super) fn backend(&self) -> Backend {
         Backend::new(self.name.as_str(), &self.address.host, self.address.port)
     }
 }
 
 /// A [`Route`] with addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Servers {
+pub(super) struct Servers {
     /// The servers that get new sessions before `until`.
     pub open: Vec<Server>,
     /// The end of the agents' confirmation of `open`.
@@ -50,7 +50,7 @@ pub struct Servers {
 
 /// The current routing decisions, and the state of their sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Destinations {
+pub(super) struct Destinations {
     /// The epoch of the newest known leader; 0 if there is none.
     pub epoch: Epoch,
     /// The leader. It is in `keep` until it is deposed, and in `open` while it admits clients.
@@ -68,7 +68,7 @@ pub struct Destinations {
 }
 
 /// Starts following the cluster on the current runtime, until the returned receiver and its clones are dropped.
-pub fn start(
+pub(super) fn start(
     settings: LiveSettings,
     use_store: bool,
     own: watch::Receiver<ProxyReport>,

@@ -54,7 +54,7 @@ pub fn next(hosts: &[Option<Progress>], id: u64) -> Option<(Stage, Vec<usize>)> 
 }
 
 /// Whether a host may go from `progress` to `target`. Of two concurrent rotations, the first host admits only one.
-pub fn may_enter(progress: Option<Progress>, target: Progress) -> bool {
+pub(crate) fn may_enter(progress: Option<Progress>, target: Progress) -> bool {
     let is_free =
         |it: Progress| it.stage == Stage::Prepared || (it.stage == Stage::Done && it.id < target.id);
     following(progress, target.id) == Some(target.stage)

@@ -84,7 +84,7 @@ impl State {
     }
 
     /// Whether a host that copied this one's files would keep trusting the old CA beside the new one.
-    pub fn is_switching(&self) -> bool {
+    pub(crate) fn is_switching(&self) -> bool {
         self.progress.is_some_and(|it| it.stage == Stage::Switched)
     }
 

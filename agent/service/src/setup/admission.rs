@@ -56,7 +56,7 @@ async fn authority(settings: &Settings) -> Result<Authority, Denial> {
 ///
 /// # Errors
 /// If the cluster has no usable CA.
-pub async fn hello(settings: &Settings) -> Result<Hello, Denial> {
+pub(crate) async fn hello(settings: &Settings) -> Result<Hello, Denial> {
     let ca = authority(settings).await?.certificate_pem().to_owned();
     Ok(Hello { ca, time: Timestamp::now(), rest_port: settings.rest.connect.port })
 }

@@ -45,14 +45,18 @@ pub(super) enum Refusal {
 
 impl Session {
     /// Fetches the CA's certificate without trusting the server, and compares it with a token's `pin`.
-    pub async fn open(endpoint: &Endpoint, pin: Pin) -> anyhow::Result<Session> {
+    pub(super) async fn open(endpoint: &Endpoint, pin: Pin) -> anyhow::Result<Session> {
         let mismatch = "its CA is not the one in the token, so the token was not sent; check the address, and that the token \
                         is from this cluster";
         Session::open_pinned(endpoint, pin, mismatch).await
     }
 
     /// Like [`Session::open`], with the error message for another CA.
-    pub async fn open_pinned(endpoint: &Endpoint, pin: Pin, mismatch: &str) -> anyhow::Result<Session> {
+    pub(crate) async fn open_pinned(
+        endpoint: &Endpoint,
+        pin: Pin,
+        mismatch: &str,
+    ) -> anyhow::Result<Session> {
         let unverified = Client::new(Files::default(), ServerVerification::Nothing, "http/1.1")?;
         let (local_ip, code, body) = exchange(&unverified, endpoint, Method::GET, PATH, "").await?;
         let hello = serde_json::from_str::<Hello>(&body).ok().filter(|_| code == 200);
@@ -72,14 +76,14 @@ impl Session {
     }
 
     /// Reads a JSON document from the verified member.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let (_, code, body) = exchange(&self.tls, &self.endpoint, Method::GET, path, "").await?;
         serde_json::from_str(&body)
             .with_context(|| format!("invalid response to GET {path} (HTTP status {code})"))
     }
 
     /// Sends any request to the verified member, and returns the status code and the body of its response.
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -93,7 +97,7 @@ impl Session {
         Ok(timeout(RESPONSE_TIMEOUT, response).await.context("no response")??)
     }
 
-    pub async fn request(&self, request: &Request) -> Result<Offer, Refusal> {
+    pub(super) async fn request(&self, request: &Request) -> Result<Offer, Refusal> {
         let body = serde_json::to_string(request).expect("a request is JSON");
         match exchange(&self.tls, &self.endpoint, Method::POST, PATH, &body)
             .await

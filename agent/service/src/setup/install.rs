@@ -126,7 +126,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Checks that the member would overwrite nothing and can listen on its ports. Changes nothing.
-    pub async fn check(&self) -> anyhow::Result<()> {
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
         self.check_unused()?;
         ports::check(&self.member, self.ip).await
     }
@@ -155,7 +155,7 @@ impl Plan {
     }
 
     /// Writes the certificates, and then the configuration.
-    pub fn write(self, authority: &Authority, origin: Origin) -> anyhow::Result<Installed> {
+    pub(super) fn write(self, authority: &Authority, origin: Origin) -> anyhow::Result<Installed> {
         let Plan { account, config, member, .. } = &self;
         account.own_directory(&member.dir, 0o755)?;
         let lock = account.run(|| Ok(File::open(&member.dir)?))?;

@@ -178,19 +178,19 @@ impl Options {
 }
 
 impl Member {
-    pub fn at(&self, port: u16) -> String {
+    pub(super) fn at(&self, port: u16) -> String {
         Address { host: self.address.clone(), port }.to_string()
     }
 
-    pub fn tls_dir(&self) -> PathBuf {
+    pub(crate) fn tls_dir(&self) -> PathBuf {
         self.dir.join("tls")
     }
 
-    pub fn etcd_dir(&self) -> PathBuf {
+    pub(super) fn etcd_dir(&self) -> PathBuf {
         self.dir.join("etcd")
     }
 
-    pub fn pki(&self) -> Pki {
+    pub(super) fn pki(&self) -> Pki {
         let mut names = vec![self.address.clone(), self.name.clone()];
         names.dedup();
         Pki::new(self.tls_dir(), names)

@@ -26,7 +26,7 @@ pub(super) struct Local {
 
 impl Local {
     /// Reads the store, and changes to the agent's user.
-    pub async fn read(cluster: &Cluster) -> Result<Local, Failure> {
+    pub(super) async fn read(cluster: &Cluster) -> Result<Local, Failure> {
         let file = settings(cluster)?;
         if file.witness || file.client_only {
             return Err(Failure::not_done(
@@ -37,7 +37,7 @@ impl Local {
     }
 
     /// Changes to the agent's user. `cluster` must describe a database member.
-    pub fn with(cluster: &Cluster, snapshot: Snapshot) -> Result<Local, Failure> {
+    pub(super) fn with(cluster: &Cluster, snapshot: Snapshot) -> Result<Local, Failure> {
         let file = settings(cluster)?;
         let source = source(cluster).snapshot();
         let Snapshot { contents, view, .. } = snapshot;
@@ -49,7 +49,7 @@ impl Local {
         Ok(Local { settings, document, contents, used, user })
     }
 
-    pub fn backup(&self) -> Result<Backup, Failure> {
+    pub(super) fn backup(&self) -> Result<Backup, Failure> {
         self.settings.backup().ok_or_else(|| Failure::not_done(NOT_SET_UP))
     }
 }

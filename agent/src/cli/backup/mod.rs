@@ -5,7 +5,7 @@ mod checksums;
 mod list;
 mod local;
 mod progress;
-pub mod restore;
+pub(super) mod restore;
 mod setup;
 
 use super::args::Cluster;
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a request may wait without a backup beginning. It covers a failover.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
+pub(super) async fn run(command: &BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Setup(args) => setup::run(args).await,
         BackupCommand::Run { config, full } => {

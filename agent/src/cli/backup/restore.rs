@@ -39,7 +39,7 @@ async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failu
     }
 }
 
-pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if let Some(target) = &args.to {
         return restore_copy(args, target).await;
     }

@@ -12,7 +12,7 @@ use crate::config::Settings;
 use crate::host::service_user;
 use crate::store::managed;
 
-pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
+pub(super) async fn run(command: &EtcdCommand) -> Result<(), Failure> {
     let cluster = |config: &Config| Cluster { config: config.config.clone(), ..Cluster::default() };
     let read = |config: &Config| check_member(&cluster(config)).and_then(|()| settings(&cluster(config)));
     // Root must not write to, or take a process ID from, a directory in which the agent's user can place links.

@@ -39,7 +39,7 @@ pub(super) struct Survey {
 }
 
 impl Host {
-    pub async fn ask(
+    pub(super) async fn ask(
         &self,
         settings: &Settings,
         dir: &Path,
@@ -70,7 +70,7 @@ impl Host {
 
 impl Survey {
     /// Fails unless every host that is not `excluded` answers.
-    pub async fn take(
+    pub(super) async fn take(
         source: &Source,
         settings: &Settings,
         dir: &Path,
@@ -109,7 +109,7 @@ impl Survey {
         Ok(Survey { settings: with_dynamic, hosts, progress, absent, tolerates_outage })
     }
 
-    pub fn names(&self) -> Vec<String> {
+    pub(super) fn names(&self) -> Vec<String> {
         self.hosts.iter().map(|host| host.name.clone()).collect()
     }
 }

@@ -33,7 +33,7 @@ struct Rotation<'a> {
     dir: &'a Path,
 }
 
-pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: &RotateArgs) -> Result<(), Failure> {
     let mut settings = settings(&args.cluster)?;
     // The requests carry the new secrets, so `ctl.insecure` does not apply.
     settings.rest.check = ServerVerification::Names;

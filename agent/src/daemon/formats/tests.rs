@@ -24,7 +24,7 @@ fn fixture(name: &str) -> String {
 }
 
 /// The last value of a key that starts with `name`.
-pub fn etcd_value(name: &str) -> String {
+pub(super) fn etcd_value(name: &str) -> String {
     let all = fixture("etcd.tsv");
     let key = format!("{PREFIX}{name}");
     let line = all.lines().rfind(|line| line.starts_with(&key)).expect(name);

@@ -34,7 +34,7 @@ struct Handover {
 /// The state of a member with PostgreSQL just before the upgrade. The new agent keeps reporting it until it
 /// has caught up.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Predecessor {
+pub(crate) struct Predecessor {
     /// The member key.
     pub key: Member,
     /// Whether callbacks last reported a primary; `None` if PostgreSQL was down.
@@ -45,7 +45,7 @@ pub struct Predecessor {
 
 impl Predecessor {
     /// The role that callbacks last reported.
-    pub fn role(&self) -> ServiceRole {
+    pub(crate) fn role(&self) -> ServiceRole {
         match self.was_primary {
             Some(true) => ServiceRole::Primary,
             Some(false) => ServiceRole::Replica,
@@ -55,7 +55,7 @@ impl Predecessor {
 }
 
 /// The resources that the agent's process holds for its whole life, whichever program it runs.
-pub struct Held {
+pub(crate) struct Held {
     /// The data directory, with symbolic links resolved.
     pub data_dir: PathBuf,
     /// The directory of the lock and the socket.
@@ -73,7 +73,12 @@ pub struct Held {
 
 impl Held {
     /// The resources of an agent that has just started. `lock` is its lock on `run_dir`.
-    pub fn new(data_dir: PathBuf, run_dir: PathBuf, lock: File, rest: TcpListener) -> anyhow::Result<Held> {
+    pub(crate) fn new(
+        data_dir: PathBuf,
+        run_dir: PathBuf,
+        lock: File,
+        rest: TcpListener,
+    ) -> anyhow::Result<Held> {
         let control = socket::bind(&run_dir)
             .with_context(|| format!("could not create {}", run_dir.join(socket::NAME).display()))?;
         Ok(Held { data_dir, run_dir, rest, predecessor: None, lock, control, requester: None })
@@ -81,7 +86,7 @@ impl Held {
 
     /// The resources of this process's previous program; `None` after an ordinary start. Call this once,
     /// before starting any process.
-    pub fn inherited() -> anyhow::Result<Option<Held>> {
+    pub(crate) fn inherited() -> anyhow::Result<Option<Held>> {
         let state = exec::inherited_state().context("could not read the state of the previous agent")?;
         let Some(state) = state else { return Ok(None) };
         let held = Held::resume(&state).context("could not take over from the previous agent")?;

@@ -17,7 +17,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Span = Span::millis(5);
 
 /// The components of an agent that manages PostgreSQL.
-pub struct Member<'a> {
+pub(crate) struct Member<'a> {
     /// The node's state.
     pub status: StatusHandle,
     /// The settings in effect.

@@ -15,8 +15,8 @@
 mod children;
 mod handover;
 mod member;
-pub mod preflight;
-pub mod socket;
+pub(crate) mod preflight;
+pub(crate) mod socket;
 mod upgrader;
 
 pub(super) use handover::Held;

@@ -50,7 +50,7 @@ pub(super) fn fixed_settings(settings: &Settings) -> FixedSettings {
 ///
 /// # Errors
 /// The reason why it could not.
-pub async fn answer(source: &Source) -> anyhow::Result<String> {
+pub(crate) async fn answer(source: &Source) -> anyhow::Result<String> {
     let (settings, _) = source.read(None).map_err(anyhow::Error::msg)?;
     let findings = checks::findings(&settings, true).await.into_iter();
     refuse(findings.filter(|finding| finding.stops_agent).map(|finding| finding.message))?;

@@ -17,7 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
 /// The socket's name in the agent's run directory.
-pub const NAME: &str = "agent.sock";
+pub(crate) const NAME: &str = "agent.sock";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: u64 = 4_096;
@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The first and only line from the command.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Request {
+pub(crate) enum Request {
     /// Switch to the installed executable.
     Upgrade {
         /// How long to wait for operations in progress.
@@ -37,7 +37,7 @@ pub enum Request {
 /// A line from the agent.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Report {
+pub(crate) enum Report {
     /// Further lines follow.
     Progress(String),
     /// Agent and guard run the installed executable.
@@ -48,7 +48,7 @@ pub enum Report {
 
 /// The directory of the socket and of the agent's lock. A witness has no run directory, and uses that of its
 /// etcd.
-pub fn directory(settings: &Settings) -> PathBuf {
+pub(crate) fn directory(settings: &Settings) -> PathBuf {
     match &settings.store.managed {
         Some(etcd) if settings.witness => etcd.data_dir.clone(),
         _ => settings.postgres.run_dir(),

@@ -33,7 +33,7 @@ const QUIET_WAIT: Span = Span::secs(2);
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Serves the requests of `primacy upgrade`.
-pub struct Upgrader<'a> {
+pub(crate) struct Upgrader<'a> {
     held: Held,
     fixed: FixedSettings,
     gate: AcceptGate,
@@ -48,7 +48,7 @@ struct Attempt {
 
 impl<'a> Upgrader<'a> {
     /// The upgrader opens `gate`. A witness has no `member`.
-    pub fn new(
+    pub(crate) fn new(
         held: Held,
         settings: &Settings,
         gate: AcceptGate,
@@ -59,7 +59,7 @@ impl<'a> Upgrader<'a> {
 
     /// Finishes the upgrade that started this program, if any, and serves further ones. Poll this on the main
     /// thread.
-    pub async fn run(mut self) -> Infallible {
+    pub(crate) async fn run(mut self) -> Infallible {
         let resumed = self.held.requester.take();
         if let (Some(member), Some(before)) = (&self.member, &self.held.predecessor) {
             // Health checks wait meanwhile. Answering now would take this member out of the load balancers.

@@ -19,14 +19,14 @@ use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// A new configuration for the node.
-pub struct ConfigChange {
+pub(crate) struct ConfigChange {
     pub config: Arc<Config>,
     /// Signalled once the node has the configuration.
     pub applied: oneshot::Sender<()>,
 }
 
 /// The channels through which new settings reach the agent's components.
-pub struct ReloadTargets {
+pub(crate) struct ReloadTargets {
     /// Read by all components that have no channel of their own.
     pub settings: LiveSettings,
     /// Read by the event loop.
@@ -38,7 +38,7 @@ pub struct ReloadTargets {
 }
 
 /// Waits for reload triggers and runs the first stage.
-pub struct AgentReloader {
+pub(crate) struct AgentReloader {
     source: Source,
     /// A copy of the file from the last successful reload.
     last_valid_file: Source,
@@ -56,7 +56,7 @@ pub struct AgentReloader {
 
 impl AgentReloader {
     /// `initial` is the result of reading `source` with `dynamic` at startup.
-    pub fn new(
+    pub(crate) fn new(
         source: Source,
         initial: Loaded,
         dynamic: Option<Section>,
@@ -78,7 +78,12 @@ impl AgentReloader {
     }
 
     /// Runs until the agent exits, and passes each reload on to `jobs`.
-    pub async fn run(mut self, mut hangup: Signal, directory: Directory, jobs: mpsc::UnboundedSender<Job>) {
+    pub(crate) async fn run(
+        mut self,
+        mut hangup: Signal,
+        directory: Directory,
+        jobs: mpsc::UnboundedSender<Job>,
+    ) {
         let mut requests = self.status.reload_requests.subscribe();
         if *requests.borrow() > 0 {
             // A request arrived before this task started.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// A configuration as it was read: the member's file, combined with a dynamic configuration.
 #[derive(Clone)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     pub settings: Settings,
     /// The keys and values from which the settings were derived.
     pub document: Value,
@@ -14,14 +14,14 @@ pub struct Loaded {
 
 impl Loaded {
     /// This blocks.
-    pub fn read(file: &Source, dynamic: Option<&Section>) -> Result<Loaded, String> {
+    pub(crate) fn read(file: &Source, dynamic: Option<&Section>) -> Result<Loaded, String> {
         let (settings, document) = file.read(dynamic)?;
         Ok(Loaded { settings, document })
     }
 }
 
 /// A reload that the first stage has finished.
-pub struct Job {
+pub(crate) struct Job {
     pub(super) trigger: Trigger,
     /// The number of the last reload requested over REST, by which a client finds its result in the event
     /// feed.

@@ -37,7 +37,7 @@ const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 type Delivery = Result<bool, String>;
 
 /// Runs the second stage of each reload.
-pub struct PostgresReloader {
+pub(crate) struct PostgresReloader {
     postgres: Postgres,
     settings: LiveSettings,
     status: StatusHandle,
@@ -65,7 +65,7 @@ pub struct PostgresReloader {
 
 impl PostgresReloader {
     /// `dynamic` is the dynamic configuration with which the agent started.
-    pub fn new(
+    pub(crate) fn new(
         postgres: Postgres,
         settings: LiveSettings,
         status: StatusHandle,
@@ -90,7 +90,7 @@ impl PostgresReloader {
     }
 
     /// Runs until the agent exits.
-    pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
+    pub(crate) async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
         let pending = self.status.pending.writer();
         let commit_library = self.status.commit_library.writer();
         let mut request = 0;

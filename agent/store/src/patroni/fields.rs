@@ -8,12 +8,12 @@ use serde_json::{Map, Value, json};
 pub(super) struct Fields(pub Map<String, Value>);
 
 impl Fields {
-    pub fn put(&mut self, field: &str, value: impl Serialize) {
+    pub(super) fn put(&mut self, field: &str, value: impl Serialize) {
         self.0.insert(field.to_owned(), json!(value));
     }
 
     /// Adds the field if there is a value.
-    pub fn optional(&mut self, field: &str, value: Option<impl Serialize>) {
+    pub(super) fn optional(&mut self, field: &str, value: Option<impl Serialize>) {
         self.0.extend(value.map(|value| (field.to_owned(), json!(value))));
     }
 }

@@ -38,7 +38,7 @@ pub fn note(settings: &Settings) -> (String, Value) {
 }
 
 /// Like [`note`], for any member.
-pub fn note_of(name: &str, urls: &MemberUrls) -> (String, Value) {
+pub(crate) fn note_of(name: &str, urls: &MemberUrls) -> (String, Value) {
     (format!("addresses/{name}"), serde_json::to_value(format::versioned(urls)).unwrap_or_default())
 }
 

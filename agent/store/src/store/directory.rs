@@ -273,7 +273,7 @@ impl Contents {
     }
 
     /// Keeps the newest entries of `history`, as many as `max_timelines_history` allows.
-    pub fn truncate_history(&self, mut history: Vec<Value>) -> Vec<Value> {
+    pub(crate) fn truncate_history(&self, mut history: Vec<Value>) -> Vec<Value> {
         let most = self.section().and_then(|section| section.get("max_timelines_history")?.as_u64());
         let most = most.and_then(|most| usize::try_from(most).ok()).filter(|most| *most > 0);
         history.split_off(most.map_or(0, |most| history.len().saturating_sub(most)))

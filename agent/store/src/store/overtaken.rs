@@ -26,12 +26,12 @@ pub(super) struct Arrival {
 }
 
 impl Newest {
-    pub fn note_change(&self, key: &[u8], entry: Option<&Entry>, arrival: Arrival) {
+    pub(crate) fn note_change(&self, key: &[u8], entry: Option<&Entry>, arrival: Arrival) {
         self.results().changes.insert(key.to_vec(), (arrival, entry.cloned()));
     }
 
     /// The entries of a read that was sent at `sent`, with the later changes applied. `None` if a later read has overtaken it.
-    pub fn complete(&self, entries: &[Entry], sent: Time, arrival: Arrival) -> Option<Vec<Entry>> {
+    pub(super) fn complete(&self, entries: &[Entry], sent: Time, arrival: Arrival) -> Option<Vec<Entry>> {
         let overtakes = |other: &Arrival| other.at >= sent && other.revision >= arrival.revision;
         let mut results = self.results();
         if results.read.as_ref().is_some_and(overtakes) {

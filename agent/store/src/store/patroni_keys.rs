@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 /// The reason that Patroni's `history` gives for a timeline that began with a promotion.
-pub const PROMOTED: &str = "no recovery target specified";
+pub(crate) const PROMOTED: &str = "no recovery target specified";
 
 /// The size limit of the `history` key. It is written in the same transaction as an epoch record, which must not
 /// fail because the store rejects large requests.

@@ -28,7 +28,7 @@ impl SlotStatus {
     }
 
     /// Whether the two differ at most in the positions.
-    pub fn has_same_names(&self, other: &SlotStatus) -> bool {
+    pub(crate) fn has_same_names(&self, other: &SlotStatus) -> bool {
         self.retained == other.retained && self.positions.keys().eq(other.positions.keys())
     }
 }

@@ -42,12 +42,12 @@ pub(super) struct Translator {
 }
 
 impl Translator {
-    pub fn new(paths: Paths, settings: LiveSettings, directory: Directory) -> Translator {
+    pub(super) fn new(paths: Paths, settings: LiveSettings, directory: Directory) -> Translator {
         Translator { paths, settings, directory, status: Cell::default() }
     }
 
     /// The revision that each key must have.
-    pub fn conditions(&self, txn: &Txn) -> Vec<(String, i64)> {
+    pub(super) fn conditions(&self, txn: &Txn) -> Vec<(String, i64)> {
         let records = txn.compare.iter().map(|(key, revision)| unchanged(&self.paths, key, *revision));
         // Patroni claims a new cluster by creating only its own `initialize` key, so a bootstrap requires that key to be absent, too.
         let claims = bootstraps(txn) && txn.put.iter().any(|record| matches!(record, Record::Initialize(_)));
@@ -55,7 +55,7 @@ impl Translator {
     }
 
     /// No key is written twice. Without a `lease`, Patroni's `leader` key is left to the publisher.
-    pub fn writes(&self, txn: &Txn, lease: Option<LeaseId>) -> Vec<Write> {
+    pub(super) fn writes(&self, txn: &Txn, lease: Option<LeaseId>) -> Vec<Write> {
         let mut writes = Vec::new();
         for record in &txn.put {
             if !matches!(record, Record::Leader(_)) {
@@ -70,7 +70,7 @@ impl Translator {
     }
 
     /// Makes the next heartbeat write `status`, because the last transaction may not have done so.
-    pub fn note_failure(&self) {
+    pub(crate) fn note_failure(&self) {
         self.status.set(None);
     }
 

@@ -14,10 +14,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// How long a leader must have lasted before the cluster counts as stable.
-pub const STABLE_AFTER: Span = Span::secs(10);
+pub(crate) const STABLE_AFTER: Span = Span::secs(10);
 
 /// How long the cluster must have been unstable before the first member restarts without the lock.
-pub const UNSTABLE_AFTER: Span = Span::secs(15);
+pub(crate) const UNSTABLE_AFTER: Span = Span::secs(15);
 
 /// The delay between two members' restarts without the lock.
 const STAGGER: Span = Span::secs(5);

@@ -23,10 +23,10 @@ use alloc::string::String;
 use core::fmt;
 
 /// How long a learner may be unhealthy before it is removed, so that another node can join.
-pub const ABANDONED_AFTER: Span = Span::secs(60);
+pub(crate) const ABANDONED_AFTER: Span = Span::secs(60);
 
 /// How long a provisional voter waits for a third member to be added.
-pub const PROVISIONAL_FOR: Span = Span::secs(20);
+pub(crate) const PROVISIONAL_FOR: Span = Span::secs(20);
 
 /// The time between a third member's first two attempts to join. It doubles, because each leaves two voters for a while.
 const JOIN_PAUSE: Span = Span::secs(300);

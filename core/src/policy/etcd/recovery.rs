@@ -10,7 +10,7 @@ mod model;
 use crate::types::{Span, Time};
 
 /// How long a cluster counts as working after it was last seen with a quorum. An election must not look like the loss of the quorum.
-pub const QUORUM_GRACE: Span = Span::secs(15);
+pub(crate) const QUORUM_GRACE: Span = Span::secs(15);
 
 /// For how long a rival must have had a primary before the recovered cluster gives way. Its members have seen the recovery by then,
 /// unless they refuse it, so the two clusters do not both give way.

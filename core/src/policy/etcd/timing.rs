@@ -9,10 +9,10 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 
 /// The longest election timeout that etcd accepts.
-pub const ELECTION_MAX: Span = Span::secs(50);
+pub(crate) const ELECTION_MAX: Span = Span::secs(50);
 
 /// How long the timeouts must have been at least 2.5 times as long as necessary before they are lowered.
-pub const LOWER_AFTER: Span = Span::secs(600);
+pub(crate) const LOWER_AFTER: Span = Span::secs(600);
 
 /// How many of a member's latest samples are used.
 pub const WINDOW: usize = 9;
@@ -50,7 +50,7 @@ impl Timeouts {
 }
 
 /// Returns the shortest adequate election timeout. A leader sends no heartbeat during an fsync, and a vote takes one on each side.
-pub fn required_election(round_trip: Span, fsync: Span) -> Span {
+pub(crate) fn required_election(round_trip: Span, fsync: Span) -> Span {
     (round_trip.min(ELECTION_MAX).times(10) + fsync.min(ELECTION_MAX).times(4)).min(ELECTION_MAX)
 }
 

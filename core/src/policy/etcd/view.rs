@@ -8,7 +8,7 @@ pub type MemberId = u64;
 
 /// How many Raft entries a member may be behind the leader and still count as healthy. The members are asked at slightly
 /// different times, so their indexes rarely match.
-pub const LAG_ENTRIES_MAX: u64 = 200;
+pub(crate) const LAG_ENTRIES_MAX: u64 = 200;
 
 /// The member list and each member's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

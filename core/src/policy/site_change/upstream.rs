@@ -57,7 +57,7 @@ pub(super) struct OtherSystem<'a> {
 }
 
 impl OtherSystem<'_> {
-    pub fn find(upstreams: &[Upstream], ours: SystemId) -> Option<OtherSystem<'_>> {
+    pub(super) fn find(upstreams: &[Upstream], ours: SystemId) -> Option<OtherSystem<'_>> {
         let other = answers(upstreams).find(|answer| answer.wal.system != ours)?;
         Some(OtherSystem { address: other.address, theirs: other.wal.system, ours })
     }

@@ -17,7 +17,7 @@ impl Fallback {
     pub const SHORTEST: Span = Span::secs(10);
 
     /// The limit for the doubling period. A member that works for this long starts again from [`Self::SHORTEST`].
-    pub const LONGEST: Span = Span::secs(320);
+    pub(crate) const LONGEST: Span = Span::secs(320);
 
     /// Records that streaming from `member` has stalled, and returns how long it is avoided.
     pub fn failed(&mut self, member: &Name, now: Time) -> Span {

@@ -31,7 +31,7 @@ const CAUGHT_UP: &str = "SELECT count(*) FROM pg_stat_replication \
                          WHERE state = 'streaming' AND pg_current_wal_lsn() - replay_lsn < 65536";
 
 /// Three servers that run with the agents' configuration, but without the agents.
-pub struct BareCluster {
+pub(super) struct BareCluster {
     primary: Host,
     /// A standby's `primary_conninfo`. Later keywords override its host and name.
     conninfo: String,
@@ -39,7 +39,7 @@ pub struct BareCluster {
 
 impl BareCluster {
     /// Stops the agents, and starts their servers again.
-    pub fn take_over(cluster: &Cluster) -> Result<BareCluster> {
+    pub(super) fn take_over(cluster: &Cluster) -> Result<BareCluster> {
         let primary = wait_caught_up(cluster)?;
         let conninfo = cluster.node(primary.others()[0]).value("SHOW primary_conninfo")?;
         for host in primary.others().into_iter().chain([primary]) {
@@ -56,7 +56,7 @@ impl BareCluster {
     }
 
     /// Stops or kills the primary, promotes a standby, and points the other one at it.
-    pub fn measure(&mut self, stage: &Stage, row: Row) -> Result<Sample> {
+    pub(super) fn measure(&mut self, stage: &Stage, row: Row) -> Result<Sample> {
         let (cluster, old) = (stage.cluster, stage.cluster.node(self.primary));
         poll_until("the standbys catch up", TIMEOUT.as_secs(), || Ok(old.value(CAUGHT_UP)? == "2"))?;
         NODES.into_iter().try_for_each(|host| cluster.node(host).query("CHECKPOINT").map(drop))?;

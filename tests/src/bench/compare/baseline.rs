@@ -19,7 +19,7 @@ const EXTENDED_LEASE: Duration = Duration::from_secs(15);
 /// The options that define the baseline.
 #[derive(Debug, clap::Args)]
 #[group(id = "baseline")]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// Compares with this agent executable instead of Patroni. Both builds take turns on one cluster.
     #[arg(long = "baseline", value_name = "PATH", conflicts_with = "system")]
     executable: Option<PathBuf>,
@@ -30,12 +30,12 @@ pub struct Arguments {
 
 impl Arguments {
     /// Whether there is a baseline.
-    pub fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         self.executable.is_some() || !self.settings.is_empty()
     }
 
     /// Fails if the executable is missing, which would otherwise show only after the data has been loaded.
-    pub fn check(&self) -> Result<()> {
+    pub(super) fn check(&self) -> Result<()> {
         if let Some(path) = &self.executable {
             ensure!(path.is_file(), "--baseline: {} is not a file; name a build of primacy", path.display());
         }
@@ -43,7 +43,7 @@ impl Arguments {
     }
 
     /// The baseline in words.
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let mut parts = self.settings.clone();
         if let Some(path) = &self.executable {
             parts.insert(0, path.display().to_string());
@@ -54,20 +54,20 @@ impl Arguments {
 
 /// One side of the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub(super) enum Side {
     Tested,
     Baseline,
 }
 
 impl Side {
     /// The order within a pair of runs. It alternates, so that a drift of the machine favours neither side.
-    pub fn order(run: u32) -> [Side; 2] {
+    pub(super) fn order(run: u32) -> [Side; 2] {
         if run % 2 == 1 { [Side::Tested, Side::Baseline] } else { [Side::Baseline, Side::Tested] }
     }
 }
 
 /// Knows which side the cluster runs, and changes it.
-pub struct Alternation<'a> {
+pub(super) struct Alternation<'a> {
     arguments: &'a Arguments,
     /// `None` until the first run.
     current: Option<Side>,
@@ -77,14 +77,14 @@ pub struct Alternation<'a> {
 
 impl<'a> Alternation<'a> {
     /// Begins with a cluster that runs the tested side.
-    pub fn new(arguments: &'a Arguments, cluster: &Cluster) -> Result<Alternation<'a>> {
+    pub(super) fn new(arguments: &'a Arguments, cluster: &Cluster) -> Result<Alternation<'a>> {
         let primary = cluster.node(wait_caught_up(cluster)?);
         let tested_config = primary.cli(&["show-config"])?.checked()?;
         Ok(Alternation { arguments, current: None, tested_config })
     }
 
     /// Makes all members run `side`.
-    pub fn select(&mut self, cluster: &Cluster, side: Side) -> Result<()> {
+    pub(super) fn select(&mut self, cluster: &Cluster, side: Side) -> Result<()> {
         if self.current == Some(side) {
             return Ok(());
         }

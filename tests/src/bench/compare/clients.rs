@@ -29,7 +29,7 @@ const CLUSTER: &str = "The cluster itself";
 
 /// The options of the benchmark.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Measures one system only.
     #[arg(long)]
     system: Option<System>,
@@ -49,7 +49,7 @@ struct Outages {
 }
 
 /// Prints the table, and returns whether every client resumed in every run without losing a row.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(crate) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     let (mut outages, mut conditions, mut passed) = (Outages::default(), Vec::new(), true);
     for &system in
         System::value_variants().iter().filter(|it| arguments.system.is_none_or(|only| only == **it))

@@ -17,12 +17,12 @@ use crate::system::processes::{self, Target};
 const WINDOW: Duration = Duration::from_secs(20);
 
 /// The figures of a sample besides its value, which is the agents' mean.
-pub const DETAILS: [&str; 5] =
+pub(crate) const DETAILS: [&str; 5] =
     ["agent on the primary", "agent on a standby", "monitoring backends", "rest of PostgreSQL", "etcd"];
 
 /// A kind of process.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Consumer {
+pub(super) enum Consumer {
     /// The agent, its guard, and their children other than PostgreSQL.
     Agent,
     /// The backends of the agent's sessions.
@@ -39,24 +39,24 @@ struct Used {
 }
 
 /// A measurement of the hosts' CPU time that has begun.
-pub struct Meter {
+pub(super) struct Meter {
     started: Instant,
     before: Vec<Used>,
 }
 
 /// The result of a [`Meter`].
-pub struct Usage {
+pub(super) struct Usage {
     seconds: f64,
     before: Vec<Used>,
     after: Vec<Used>,
 }
 
 impl Meter {
-    pub fn start(cluster: &Cluster) -> Result<Meter> {
+    pub(super) fn start(cluster: &Cluster) -> Result<Meter> {
         Ok(Meter { started: Instant::now(), before: usage(cluster)? })
     }
 
-    pub fn finish(self, cluster: &Cluster) -> Result<Usage> {
+    pub(super) fn finish(self, cluster: &Cluster) -> Result<Usage> {
         let seconds = self.started.elapsed().as_secs_f64();
         Ok(Usage { seconds, before: self.before, after: usage(cluster)? })
     }
@@ -64,7 +64,7 @@ impl Meter {
 
 impl Usage {
     /// The mean of `hosts`, in percent of one core.
-    pub fn percent(&self, hosts: &[Host], consumer: Consumer) -> f64 {
+    pub(super) fn percent(&self, hosts: &[Host], consumer: Consumer) -> f64 {
         let total = |all: &[Used]| -> f64 {
             let selected = all.iter().filter(|used| hosts.contains(&used.host) && used.consumer == consumer);
             selected.map(|used| used.seconds).sum()
@@ -75,7 +75,7 @@ impl Usage {
 }
 
 /// Takes one sample, in percent of one core per host. `must_settle` first waits for the cluster to settle.
-pub fn measure(stage: &Stage, must_settle: bool) -> Result<Sample> {
+pub(super) fn measure(stage: &Stage, must_settle: bool) -> Result<Sample> {
     let cluster = stage.cluster;
     let primary =
         if must_settle { stage.prepare(|_| Ok(None::<()>))?.0 } else { load::quorum_primary(cluster)? };

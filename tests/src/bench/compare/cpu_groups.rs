@@ -17,11 +17,11 @@ const SHARES: [&str; 2] = ["1024", "2"];
 
 /// The hosts' groups, which are removed on drop.
 #[derive(Default)]
-pub struct CpuGroups(Vec<(Host, PathBuf)>);
+pub(super) struct CpuGroups(Vec<(Host, PathBuf)>);
 
 impl CpuGroups {
     /// Creates no group if the kernel lacks the controller.
-    pub fn create(cluster: &Cluster) -> Result<CpuGroups> {
+    pub(super) fn create(cluster: &Cluster) -> Result<CpuGroups> {
         let mut groups = CpuGroups(Vec::new());
         for host in NODES.into_iter().filter(|_| Self::are_available()) {
             let group = Path::new(ROOT).join(format!("primacy-{}-{host}", cluster.lab().name));
@@ -32,7 +32,7 @@ impl CpuGroups {
     }
 
     /// Gives the hosts equal weights, and moves their processes to their groups. A reboot takes a host out of its group.
-    pub fn reset(&self, cluster: &Cluster) -> Result<()> {
+    pub(super) fn reset(&self, cluster: &Cluster) -> Result<()> {
         for (host, group) in &self.0 {
             fs::write(group.join("cpu.shares"), SHARES[0]).context("set cpu.shares")?;
             let init = cluster.node(*host).read("init.pid").parse().context("init.pid")?;
@@ -45,12 +45,12 @@ impl CpuGroups {
     }
 
     /// Whether [`CpuGroups::create`] has an effect.
-    pub fn are_available() -> bool {
+    pub(crate) fn are_available() -> bool {
         Path::new(ROOT).join("cpu.shares").exists()
     }
 
     /// Leaves `host` only the CPU time that the others do not use, as if it had processors of its own.
-    pub fn set_aside(&self, host: Host) -> Result<()> {
+    pub(super) fn set_aside(&self, host: Host) -> Result<()> {
         let mut own = self.0.iter().filter(|(owner, _)| *owner == host);
         own.try_for_each(|(_, group)| fs::write(group.join("cpu.shares"), SHARES[1]))
             .context("set cpu.shares")

@@ -11,7 +11,7 @@
 
 mod bare;
 mod baseline;
-pub mod clients;
+pub(super) mod clients;
 mod cpu;
 mod cpu_groups;
 mod outage;
@@ -61,7 +61,7 @@ const SIZES: &str = "SELECT name || '=' || current_setting(name) FROM unnest(ARR
 /// The options of the comparison.
 #[derive(Debug, clap::Args)]
 #[group(id = "comparison")]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// The size of the clusters. Each size has its own rows.
     #[arg(long, default_value = "small")]
     size: Size,
@@ -119,7 +119,7 @@ fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
 }
 
 /// Measures the selected rows and writes the output. Returns whether every run succeeded without losing a row.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(super) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     arguments.baseline.check()?;
     let out = arguments.out.clone().unwrap_or_else(|| paths::reports().join("bench"));
     let mut comparison =

@@ -21,15 +21,15 @@ use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
 /// The longest outage that is waited for.
-pub const TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time for which the clients keep writing after the outage.
-pub const AFTERMATH: Duration = Duration::from_millis(1500);
+pub(crate) const AFTERMATH: Duration = Duration::from_millis(1500);
 
-pub const PGBENCH: &str = "-c 8 -j 2 -T 3600";
+pub(crate) const PGBENCH: &str = "-c 8 -j 2 -T 3600";
 
 /// Injects the row's fault into a healthy cluster. The caller repairs the network.
-pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
+pub(super) fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let (old, mut load) =
         stage.prepare(|primary| row.is_loaded().then(|| pgbench(cluster, primary, PGBENCH)).transpose())?;
@@ -51,14 +51,14 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
 }
 
 /// The clients that time an outage of the primary `old`.
-pub struct Observers {
+pub(super) struct Observers {
     old: Host,
     probe: Probe,
     leader_key: Option<Watch>,
 }
 
 impl Observers {
-    pub fn start(stage: &Stage, old: Host) -> Result<Observers> {
+    pub(super) fn start(stage: &Stage, old: Host) -> Result<Observers> {
         let cluster = stage.cluster;
         let watch = || Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader");
         let leader_key = (stage.system == System::Patroni).then(watch).transpose()?;
@@ -67,7 +67,7 @@ impl Observers {
     }
 
     /// Injects the row's fault. Once a host accepts writes, calls `aftermath` with it, while the probe keeps writing.
-    pub fn measure<T>(
+    pub(super) fn measure<T>(
         self,
         stage: &Stage,
         row: Row,
@@ -117,7 +117,7 @@ impl Observers {
 }
 
 /// Returns the time of the fault, and the thread that waits for the response to a switchover request.
-pub fn inject(
+pub(super) fn inject(
     cluster: &Cluster,
     row: Row,
     primary: Host,

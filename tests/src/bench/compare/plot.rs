@@ -44,7 +44,7 @@ const PANELS: [Panel; 2] = [
 ];
 
 /// The plot as SVG; `None` if no outage was measured.
-pub fn svg(results: &Results) -> Result<Option<String>> {
+pub(super) fn svg(results: &Results) -> Result<Option<String>> {
     let rows: Vec<Row> = results.rows().into_iter().filter(|row| row.is_outage()).collect();
     if rows.is_empty() {
         return Ok(None);

@@ -28,7 +28,7 @@ const REJECTED_INTERVAL: Duration = Duration::from_millis(8);
 
 /// An acknowledged row.
 #[derive(Clone, Copy, Debug)]
-pub struct Commit {
+pub(super) struct Commit {
     /// The row's key.
     pub id: i64,
     /// The server that acknowledged it.
@@ -45,7 +45,7 @@ struct Shared {
 }
 
 /// A running probe. Dropping it stops it.
-pub struct Probe {
+pub(super) struct Probe {
     shared: Arc<Shared>,
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
@@ -53,7 +53,7 @@ pub struct Probe {
 
 impl Probe {
     /// Creates the probe's table.
-    pub fn create_table(cluster: &Cluster, primary: Host) -> Result<()> {
+    pub(crate) fn create_table(cluster: &Cluster, primary: Host) -> Result<()> {
         cluster
             .node(primary)
             .query(&format!("SET ROLE {ROLE}; CREATE TABLE probe (id bigint PRIMARY KEY)"))
@@ -61,7 +61,7 @@ impl Probe {
     }
 
     /// Starts writing to any host that accepts writes.
-    pub fn start(cluster: &Cluster) -> Result<Probe> {
+    pub(super) fn start(cluster: &Cluster) -> Result<Probe> {
         let shared =
             Arc::new(Shared { next_id: AtomicI64::new(Timestamp::now().0), commits: Mutex::default() });
         let ((stop, stopped), same) = (oneshot::channel(), shared.clone());
@@ -75,12 +75,12 @@ impl Probe {
     }
 
     /// The latest acknowledged row.
-    pub fn latest(&self) -> Option<Commit> {
+    pub(super) fn latest(&self) -> Option<Commit> {
         self.shared.commits.lock().expect("the commits lock").last().copied()
     }
 
     /// Stops, and returns all acknowledged rows in order.
-    pub fn finish(self) -> Result<Vec<Commit>> {
+    pub(super) fn finish(self) -> Result<Vec<Commit>> {
         drop(self.stop);
         self.thread.join().ok().context("the probe panicked")?;
         Ok(std::mem::take(&mut self.shared.commits.lock().expect("the commits lock")))
@@ -88,7 +88,7 @@ impl Probe {
 }
 
 /// The number of acknowledged rows that `primary` lacks.
-pub fn count_lost(cluster: &Cluster, primary: Host, commits: &[Commit]) -> Result<u64> {
+pub(crate) fn count_lost(cluster: &Cluster, primary: Host, commits: &[Commit]) -> Result<u64> {
     let ids: Vec<String> = commits.iter().map(|commit| commit.id.to_string()).collect();
     let missing = format!("SELECT unnest('{{{}}}'::bigint[]) EXCEPT SELECT id FROM probe", ids.join(","));
     Ok(cluster.node(primary).query(&missing)?.len() as u64)

@@ -43,7 +43,7 @@ const OPENERS: u32 = 4;
 const WARM: f64 = 0.97;
 
 /// The options that only this size has.
-pub struct Production {
+pub(super) struct Production {
     /// The number of pooled sessions.
     pub sessions: u32,
 }
@@ -59,7 +59,7 @@ struct Prepared {
 }
 
 /// Creates pgbench's tables, and restarts the standbys, whose buffers have all the data after replaying it.
-pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
+pub(crate) fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
     let primary = wait_caught_up(cluster)?;
     cluster.node(primary).query("CREATE EXTENSION pg_prewarm")?;
     // COPY writes less WAL than generating the rows in the server. On the primary's host, it bypasses the lab's switch.
@@ -76,7 +76,7 @@ pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
 }
 
 /// Writes checkpoints, and loads the accounts into the primary's buffers.
-pub fn fill_buffers(stage: &Stage, primary: Host) -> Result<()> {
+pub(crate) fn fill_buffers(stage: &Stage, primary: Host) -> Result<()> {
     stage.reset(primary)?;
     let load = "SELECT pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')";
     stage.cluster.node(primary).query(load).map(drop)
@@ -84,7 +84,7 @@ pub fn fill_buffers(stage: &Stage, primary: Host) -> Result<()> {
 
 impl Production {
     /// Measures the outage, and the time until the throughput is back. The caller repairs the network.
-    pub fn measure(&self, stage: &Stage, row: Row) -> Result<Sample> {
+    pub(super) fn measure(&self, stage: &Stage, row: Row) -> Result<Sample> {
         let cluster = stage.cluster;
         let Prepared { old, _pool, observers, load, former } =
             stage.until_undisturbed(|primary| self.prepare(stage, row, primary))?;
@@ -146,7 +146,7 @@ impl Production {
 }
 
 /// Has the standbys load at full speed what their routine rounds would load within minutes. Without warming, nothing happens.
-pub fn warm_standbys(cluster: &Cluster, primary: Host) -> Result<()> {
+pub(super) fn warm_standbys(cluster: &Cluster, primary: Host) -> Result<()> {
     for standby in primary.others().into_iter().map(|host| cluster.node(host)) {
         poll_until("the standby is warm", outage::TIMEOUT.as_secs(), || {
             let response = standby.call("/warming", Some(&json!({})), outage::TIMEOUT)?;
@@ -234,7 +234,7 @@ fn drop_page_cache(directory: &Path) -> Result<()> {
 }
 
 /// Starts the row's pgbench, which reports each second.
-pub fn start_load(cluster: &Cluster, host: Host, row: Row) -> Result<Job> {
+pub(crate) fn start_load(cluster: &Cluster, host: Host, row: Row) -> Result<Job> {
     let scripts = match row {
         Row::CrashProduction => "-b tpcb-like",
         Row::SwitchoverWritesProduction => {
@@ -264,7 +264,7 @@ fn ramp(output: &str, former: f64) -> Option<f64> {
 }
 
 /// The end in seconds and the transactions a second of each interval in pgbench's progress report.
-pub fn rates(output: &str) -> impl Iterator<Item = (f64, f64)> {
+pub(super) fn rates(output: &str) -> impl Iterator<Item = (f64, f64)> {
     output.lines().filter_map(|line| {
         let (end, rest) = line.strip_prefix("progress: ")?.split_once(" s, ")?;
         Some((end.parse().ok()?, rest.split_once(" tps")?.0.parse().ok()?))

@@ -24,7 +24,7 @@ const WAL_PER_SCALE: u64 = 10 << 20;
 const BULK_LOAD: &str = "INSERT INTO bulk SELECT generate_series(1, 2000000000), repeat('x', 84)";
 
 /// Measures the agent.
-pub fn by_agent(stage: &Stage) -> Result<Sample> {
+pub(crate) fn by_agent(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let old = isolate_during_load(stage)?;
     let start = cluster.lab().set_rules(Vec::new())?;
@@ -40,7 +40,7 @@ pub fn by_agent(stage: &Stage) -> Result<Sample> {
 }
 
 /// Measures crash recovery, `pg_rewind` and replay without an agent, and then returns the host to its agent.
-pub fn directly(stage: &Stage) -> Result<Sample> {
+pub(super) fn directly(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let old = isolate_during_load(stage)?;
     cluster.lab().set_enabled(old, Service::Agent, false)?;

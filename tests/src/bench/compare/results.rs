@@ -12,7 +12,7 @@ use crate::bench::system::System;
 
 /// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub(super) struct Sample {
     /// Seconds, or percent of one core.
     pub value: f64,
     /// The phases, and further figures of the run.
@@ -27,18 +27,18 @@ pub struct Sample {
 
 impl Sample {
     /// A figure of `details`; zero if the run has none.
-    pub fn detail(&self, name: &str) -> f64 {
+    pub(super) fn detail(&self, name: &str) -> f64 {
         self.details.get(name).copied().unwrap_or_default()
     }
 }
 
 /// Pairs the names of phases with their lengths.
-pub fn named(names: &[&str], values: Vec<f64>) -> BTreeMap<String, f64> {
+pub(super) fn named(names: &[&str], values: Vec<f64>) -> BTreeMap<String, f64> {
     names.iter().map(|name| (*name).to_owned()).zip(values).collect()
 }
 
 /// The middle value, or the mean of the two middle ones.
-pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+pub(super) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut sorted: Vec<f64> = values.collect();
     sorted.sort_by(f64::total_cmp);
     Some((sorted[sorted.len().checked_sub(1)? / 2] + sorted[sorted.len() / 2]) / 2.0)
@@ -46,7 +46,7 @@ pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 
 /// All runs of one row on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Series {
+pub(super) struct Series {
     pub row: Row,
     pub system: System,
     /// The versions, settings and options with which it was measured.
@@ -61,12 +61,12 @@ pub struct Series {
 
 impl Series {
     /// A series without runs.
-    pub fn new(row: Row, system: System, conditions: String) -> Series {
+    pub(super) fn new(row: Row, system: System, conditions: String) -> Series {
         Series { row, system, conditions, samples: Vec::new(), baseline: Vec::new(), failures: Vec::new() }
     }
 
     /// The median run, or the mean of the two middle runs. Unlike medians of each phase, its phases add up to its value.
-    pub fn median(&self) -> Option<Sample> {
+    pub(super) fn median(&self) -> Option<Sample> {
         let mut sorted: Vec<&Sample> = self.samples.iter().collect();
         sorted.sort_by(|a, b| a.value.total_cmp(&b.value));
         let (low, high) = (sorted.get(sorted.len().checked_sub(1)? / 2)?, sorted[sorted.len() / 2]);
@@ -80,32 +80,32 @@ impl Series {
     }
 
     /// The lowest and the highest value.
-    pub fn range(&self) -> (f64, f64) {
+    pub(super) fn range(&self) -> (f64, f64) {
         let values = || self.samples.iter().map(|sample| sample.value);
         (values().fold(f64::INFINITY, f64::min), values().fold(0.0, f64::max))
     }
 
     /// Whether every run succeeded without losing a row.
-    pub fn passed(&self) -> bool {
+    pub(super) fn passed(&self) -> bool {
         self.failures.is_empty() && self.samples.iter().chain(&self.baseline).all(|sample| sample.lost == 0)
     }
 }
 
 /// All series, sorted by row and system.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Results {
+pub(super) struct Results {
     pub series: Vec<Series>,
 }
 
 impl Results {
     /// Reads the JSON of an earlier run.
-    pub fn read(path: &Path) -> Result<Results> {
+    pub(super) fn read(path: &Path) -> Result<Results> {
         let bytes = fs::read(path).with_context(|| format!("read {}", path.display()))?;
         serde_json::from_slice(&bytes).with_context(|| format!("{} is not a bench.json", path.display()))
     }
 
     /// Adds a series, in place of an earlier one for the same row and system.
-    pub fn insert(&mut self, series: Series) {
+    pub(super) fn insert(&mut self, series: Series) {
         self.series.retain(|other| (other.row, other.system) != (series.row, series.system));
         self.series.push(series);
         self.series.sort_by_key(|series| (series.row, series.system));
@@ -113,7 +113,7 @@ impl Results {
 
     /// The series to show in a cell. Only Patroni has a separate setting for a restart in place, so that row repeats
     /// Primacy's crash runs.
-    pub fn get(&self, row: Row, system: System) -> Option<&Series> {
+    pub(super) fn get(&self, row: Row, system: System) -> Option<&Series> {
         let row = if (row, system) == (Row::CrashRestart, System::Primacy) { Row::CrashPgbench } else { row };
         self.series
             .iter()
@@ -121,7 +121,7 @@ impl Results {
     }
 
     /// The rows that have a sample.
-    pub fn rows(&self) -> Vec<Row> {
+    pub(super) fn rows(&self) -> Vec<Row> {
         let measured = self.series.iter().filter(|series| !series.samples.is_empty());
         let mut rows: Vec<Row> = measured.map(|series| series.row).collect();
         rows.dedup();
@@ -130,11 +130,11 @@ impl Results {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::bench::compare::row::OUTAGE_PHASES;
 
-    pub fn series(row: Row, system: System, values: &[f64]) -> Series {
+    pub(crate) fn series(row: Row, system: System, values: &[f64]) -> Series {
         let sample = |value: &f64| Sample {
             value: *value,
             details: named(&OUTAGE_PHASES, vec![value / 4.0; 4]),

@@ -24,14 +24,14 @@ use crate::system::time::Timestamp;
 const SYNC_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The figures of a sample besides its value.
-pub const DETAILS: [&str; 3] = [
+pub(crate) const DETAILS: [&str; 3] = [
     "longest unrelated sync in that pause",
     "seconds until the member is back",
     "longest pause in as much time afterwards",
 ];
 
 /// Takes one sample. pgbench runs all the time.
-pub fn measure(stage: &Stage) -> Result<Sample> {
+pub(super) fn measure(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let (old, first_load) = stage.prepare(|primary| pgbench(cluster, primary, PGBENCH).map(Some))?;
     let observers = outage::Observers::start(stage, old)?;

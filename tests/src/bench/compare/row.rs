@@ -9,7 +9,7 @@ use crate::cluster::size::Size;
 /// One measurement. The order is that of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Row {
+pub(super) enum Row {
     NetsplitIdle,
     NetsplitPgbench,
     SwitchoverIdle,
@@ -33,23 +33,23 @@ pub enum Row {
 }
 
 /// The phases of an outage.
-pub const OUTAGE_PHASES: [&str; 4] = ["detection", "election", "promotion", "admission"];
+pub(crate) const OUTAGE_PHASES: [&str; 4] = ["detection", "election", "promotion", "admission"];
 
 /// The phases of a rejoin.
-pub const REJOIN_PHASES: [&str; 3] = ["recovery", "rewind", "replay"];
+pub(crate) const REJOIN_PHASES: [&str; 3] = ["recovery", "rewind", "replay"];
 
 /// The detail with the seconds from the end of the outage until 80 % of the former throughput.
-pub const RAMP: &str = "ramp";
+pub(super) const RAMP: &str = "ramp";
 
 /// The detail that marks [`RAMP`] as a lower bound.
-pub const RAMP_UNFINISHED: &str = "ramp unfinished";
+pub(crate) const RAMP_UNFINISHED: &str = "ramp unfinished";
 
 /// The detail with the transactions a second before the fault.
-pub const FORMER_RATE: &str = "former tps";
+pub(crate) const FORMER_RATE: &str = "former tps";
 
 impl Row {
     /// The size of the cluster on which the row is measured.
-    pub fn size(self) -> Size {
+    pub(super) fn size(self) -> Size {
         match self {
             Row::SwitchoverProduction
             | Row::SwitchoverWritesProduction
@@ -61,12 +61,12 @@ impl Row {
     }
 
     /// The name for `--only` and in JSON.
-    pub fn name(self) -> String {
+    pub(super) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
     /// The name in tables.
-    pub fn title(self) -> &'static str {
+    pub(super) fn title(self) -> &'static str {
         match self {
             Row::NetsplitIdle => "Netsplit, idle",
             Row::NetsplitPgbench => "Netsplit, pgbench",
@@ -92,27 +92,27 @@ impl Row {
     }
 
     /// Whether the row measures a write outage.
-    pub fn is_outage(self) -> bool {
+    pub(crate) fn is_outage(self) -> bool {
         self <= Row::CrashProduction
     }
 
     /// Whether the row compares the throughput with that of PostgreSQL without agents.
-    pub fn is_throughput(self) -> bool {
+    pub(crate) fn is_throughput(self) -> bool {
         matches!(self, Row::ThroughputReads | Row::ThroughputWrites | Row::ThroughputConnections)
     }
 
     /// The unit of the row's values.
-    pub fn unit(self) -> &'static str {
+    pub(super) fn unit(self) -> &'static str {
         if self.is_throughput() || matches!(self, Row::Cpu | Row::Warming) { "%" } else { "s" }
     }
 
     /// Whether the row also measures the time until the throughput is back.
-    pub fn has_ramp(self) -> bool {
+    pub(crate) fn has_ramp(self) -> bool {
         self.is_outage() && self.size() == Size::Production
     }
 
     /// For a row that times PostgreSQL's steps of an outage without agents, the row that times the agents.
-    pub fn with_agents(self) -> Option<Row> {
+    pub(crate) fn with_agents(self) -> Option<Row> {
         match self {
             Row::SwitchoverDirect => Some(Row::SwitchoverPgbench),
             Row::CrashDirect => Some(Row::CrashPgbench),
@@ -121,12 +121,12 @@ impl Row {
     }
 
     /// Whether the row needs pgbench's tables.
-    pub fn is_loaded(self) -> bool {
+    pub(super) fn is_loaded(self) -> bool {
         !matches!(self, Row::NetsplitIdle | Row::SwitchoverIdle | Row::Cpu)
     }
 
     /// Whether the row is measured on a cluster of this system.
-    pub fn applies_to(self, system: System) -> bool {
+    pub(super) fn applies_to(self, system: System) -> bool {
         match self {
             Row::CrashRestart => system == System::Patroni,
             Row::SwitchoverDirect
@@ -142,12 +142,12 @@ impl Row {
     }
 
     /// Whether `filter` is the row's name or the first words of it.
-    pub fn matches(self, filter: &str) -> bool {
+    pub(super) fn matches(self, filter: &str) -> bool {
         self.name().strip_prefix(filter).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
     /// Checks a value of `--only`.
-    pub fn parse_filter(filter: &str) -> Result<String, String> {
+    pub(crate) fn parse_filter(filter: &str) -> Result<String, String> {
         if Row::value_variants().iter().any(|row| row.matches(filter)) {
             return Ok(filter.to_owned());
         }

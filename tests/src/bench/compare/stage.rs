@@ -15,7 +15,7 @@ use crate::network::Host;
 const ATTEMPTS: u32 = 3;
 
 /// A cluster, and the options that define its state before a fault.
-pub struct Stage<'a> {
+pub(super) struct Stage<'a> {
     pub cluster: &'a Cluster,
     pub system: System,
     /// pgbench's scale, which also sizes the bulk load.
@@ -31,12 +31,15 @@ pub struct Stage<'a> {
 impl Stage<'_> {
     /// Waits for a healthy cluster, writes checkpoints, starts the load if there is one, and waits until the cluster has
     /// settled. Starts again if the cluster is disturbed meanwhile. Returns the primary and the load.
-    pub fn prepare<T>(&self, start_load: impl Fn(Host) -> Result<Option<T>>) -> Result<(Host, Option<T>)> {
+    pub(super) fn prepare<T>(
+        &self,
+        start_load: impl Fn(Host) -> Result<Option<T>>,
+    ) -> Result<(Host, Option<T>)> {
         self.until_undisturbed(|primary| self.settle(primary, &start_load))
     }
 
     /// Calls `prepare` with the primary of the healthy cluster, and starts again a few times if it fails.
-    pub fn until_undisturbed<T>(&self, prepare: impl Fn(Host) -> Result<T>) -> Result<T> {
+    pub(crate) fn until_undisturbed<T>(&self, prepare: impl Fn(Host) -> Result<T>) -> Result<T> {
         let mut attempt = 1;
         loop {
             match prepare(wait_caught_up(self.cluster)?) {
@@ -65,7 +68,7 @@ impl Stage<'_> {
     }
 
     /// Places etcd's leader, and writes checkpoints.
-    pub fn reset(&self, primary: Host) -> Result<()> {
+    pub(super) fn reset(&self, primary: Host) -> Result<()> {
         let cluster = self.cluster;
         self.groups.reset(cluster)?;
         cluster.etcd().wait_until_complete()?;
@@ -78,7 +81,7 @@ impl Stage<'_> {
     }
 
     /// Waits for 0.5 to 1.5 s, so that the fault falls anywhere between two heartbeats of either system.
-    pub fn wait_randomly(&self) {
+    pub(crate) fn wait_randomly(&self) {
         sleep(Duration::from_millis(500 + RandomState::new().hash_one(()) % 1_000));
     }
 }

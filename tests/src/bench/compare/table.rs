@@ -8,7 +8,7 @@ use super::{cpu, return_pause, throughput, warming};
 use crate::bench::system::System;
 
 /// All tables, followed by the conditions of the measurements.
-pub fn markdown(results: &Results) -> String {
+pub(crate) fn markdown(results: &Results) -> String {
     let sections = [
         summary(results),
         against_baseline(results),
@@ -38,7 +38,7 @@ pub fn markdown(results: &Results) -> String {
 }
 
 /// A figure with three significant digits, but at most three decimals.
-pub fn figure(value: f64) -> String {
+pub(super) fn figure(value: f64) -> String {
     let decimals = [100.0, 10.0, 1.0].into_iter().position(|limit| value >= limit).unwrap_or(3);
     format!("{value:.decimals$}")
 }
@@ -137,7 +137,7 @@ fn ramps(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> String 
 }
 
 /// The median and the range of a series.
-pub fn cell(series: &Series) -> String {
+pub(super) fn cell(series: &Series) -> String {
     let (median, (min, max)) = (series.median().unwrap_or_default().value, series.range());
     let unit = series.row.unit();
     format!("{} {unit} ({} to {})", figure(median), figure(min), figure(max))
@@ -168,7 +168,7 @@ fn details(results: &Results, title: &str, names: &[&str], is_listed: fn(Row) ->
 }
 
 /// Capitalizes a name, except that of etcd.
-pub fn heading(name: &str) -> String {
+pub(super) fn heading(name: &str) -> String {
     if name == "etcd" { name.to_owned() } else { name[..1].to_uppercase() + &name[1..] }
 }
 

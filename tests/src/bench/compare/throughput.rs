@@ -27,11 +27,11 @@ const EXIT_TIME: Duration = Duration::from_millis(200);
 const SETTLING_TIME: Duration = Duration::from_secs(6);
 
 /// The figures of a sample besides its value, which is the throughput in percent of that without agents.
-pub const DETAILS: [&str; 5] =
+pub(crate) const DETAILS: [&str; 5] =
     ["tps without agents", "tps also without the clients' TLS", "agents", "monitoring backends", "etcd"];
 
 /// Takes one sample. The runs without agents lie between those with them, so that a steady drift has little effect.
-pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
+pub(super) fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let primary = wait_caught_up(cluster)?;
     let load = Load { cluster, primary, row };

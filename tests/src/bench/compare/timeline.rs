@@ -9,11 +9,11 @@ use crate::system::time::Timestamp;
 const DAY: i64 = 86_400_000_000;
 
 /// The lines that a host's agent and PostgreSQL have logged within an interval.
-pub struct Timeline(Vec<(Timestamp, String)>);
+pub(super) struct Timeline(Vec<(Timestamp, String)>);
 
 impl Timeline {
     /// Reads the lines from `from` to `to`, sorted by time. Under Patroni, PostgreSQL writes to the agent's log.
-    pub fn read(cluster: &Cluster, host: Host, from: Timestamp, to: Timestamp) -> Timeline {
+    pub(super) fn read(cluster: &Cluster, host: Host, from: Timestamp, to: Timestamp) -> Timeline {
         let now = Timestamp::now();
         let wall = wall_clock(now);
         let mut lines = Vec::new();
@@ -28,19 +28,19 @@ impl Timeline {
     }
 
     /// The times of the agent's events with one of these names.
-    pub fn events<'a>(&'a self, names: &'a [&str]) -> impl DoubleEndedIterator<Item = Timestamp> + 'a {
+    pub(super) fn events<'a>(&'a self, names: &'a [&str]) -> impl DoubleEndedIterator<Item = Timestamp> + 'a {
         let matches =
             |line: &str| crate::lab::logs::events(line).any(|event| names.contains(&event.name.as_str()));
         self.0.iter().filter(move |(_, line)| matches(line)).map(|(at, _)| *at)
     }
 
     /// The times of PostgreSQL's messages that begin with `text`.
-    pub fn messages(&self, text: &str) -> impl DoubleEndedIterator<Item = Timestamp> {
+    pub(super) fn messages(&self, text: &str) -> impl DoubleEndedIterator<Item = Timestamp> {
         self.lines(format!("] LOG:  {text}"))
     }
 
     /// The times of the lines that contain `text`.
-    pub fn lines(&self, text: String) -> impl DoubleEndedIterator<Item = Timestamp> {
+    pub(super) fn lines(&self, text: String) -> impl DoubleEndedIterator<Item = Timestamp> {
         self.0.iter().filter(move |(_, line)| line.contains(&text)).map(|(at, _)| *at)
     }
 }
@@ -52,7 +52,7 @@ fn wall_clock(at: Timestamp) -> i64 {
 }
 
 /// The time of day, as the logs show it.
-pub fn clock(at: Timestamp) -> String {
+pub(super) fn clock(at: Timestamp) -> String {
     let millis = wall_clock(at) % DAY / 1_000;
     let seconds = millis / 1_000;
     format!("{:02}:{:02}:{:02}.{:03}", seconds / 3_600, seconds / 60 % 60, seconds % 60, millis % 1_000)
@@ -67,7 +67,7 @@ fn time_of_day(line: &str) -> Option<i64> {
 }
 
 /// The seconds between `start`, each mark and `end`. They are never negative, and add up to the whole interval.
-pub fn split(start: Timestamp, marks: &[Timestamp], end: Timestamp) -> Vec<f64> {
+pub(super) fn split(start: Timestamp, marks: &[Timestamp], end: Timestamp) -> Vec<f64> {
     let mut previous = start;
     let length = |mark: &Timestamp| {
         let mark = (*mark).clamp(previous, end);

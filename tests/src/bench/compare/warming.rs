@@ -20,10 +20,11 @@ const WINDOW: Duration = Duration::from_secs(30);
 const REPLACE_PAGES: &str = "CREATE UNLOGGED TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 14000); DROP TABLE filler";
 
 /// The figures of a sample besides its value, which is the throughput in percent of that without warming.
-pub const DETAILS: [&str; 3] = ["tps without warming", "seconds for the list", "peak RSS of an agent, MB"];
+pub(crate) const DETAILS: [&str; 3] =
+    ["tps without warming", "seconds for the list", "peak RSS of an agent, MB"];
 
 /// Takes one sample. Warming stays enabled afterwards.
-pub fn measure(stage: &Stage) -> Result<Sample> {
+pub(super) fn measure(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let host = wait_caught_up(cluster)?;
     let primary = cluster.node(host);

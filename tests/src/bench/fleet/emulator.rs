@@ -27,12 +27,12 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 const CONNECTING_MAX: usize = 8;
 
 /// The prefix of a cluster's keys. It is as long as that of the recorded cluster.
-pub fn prefix(cluster: usize) -> String {
+pub(super) fn prefix(cluster: usize) -> String {
     format!("/service/c{cluster:05}/")
 }
 
 /// The state that all emulated members share.
-pub struct Fleet {
+pub(super) struct Fleet {
     traffic: Traffic,
     latency: RefCell<Waits>,
     gaps: RefCell<Waits>,
@@ -53,7 +53,7 @@ struct Member {
 
 impl Fleet {
     /// Creates the keys, connects all members, and returns when their traffic is steady. Their tasks end with the runtime.
-    pub async fn start(traffic: &Traffic, clusters: u32) -> Result<Rc<Fleet>> {
+    pub(super) async fn start(traffic: &Traffic, clusters: u32) -> Result<Rc<Fleet>> {
         let fleet = Rc::new(Fleet {
             traffic: traffic.clone(),
             latency: RefCell::default(),
@@ -96,14 +96,14 @@ impl Fleet {
     }
 
     /// Discards the heartbeats so far.
-    pub fn begin_measurement(&self) {
+    pub(super) fn begin_measurement(&self) {
         self.measured_since.set(Instant::now());
         self.latency.borrow_mut().clear();
         self.gaps.borrow_mut().clear();
     }
 
     /// The heartbeats since [`Fleet::begin_measurement`].
-    pub fn end_measurement(&self) -> Heartbeats {
+    pub(crate) fn end_measurement(&self) -> Heartbeats {
         let (latency, timing) = (self.latency.borrow(), self.traffic.timing);
         Heartbeats {
             rate: latency.count() as f64 / self.measured_since.get().elapsed().as_secs_f64(),

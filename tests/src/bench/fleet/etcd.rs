@@ -22,10 +22,10 @@ use crate::system::paths;
 const CLIENT_PORTS: [u16; 3] = [23_791, 23_792, 23_793];
 
 /// The time limit of the benchmark's own requests, which must also succeed on an overloaded etcd.
-pub const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The counters that show what clients have asked for: a label, a metric, and the gRPC method if the metric has one.
-pub const REQUEST_COUNTERS: [(&str, &str, &str); 8] = [
+pub(super) const REQUEST_COUNTERS: [(&str, &str, &str); 8] = [
     ("Transactions/s", "grpc_server_msg_received_total", "Txn"),
     ("Puts/s", "grpc_server_msg_received_total", "Put"),
     ("Reads/s", "grpc_server_msg_received_total", "Range"),
@@ -37,31 +37,31 @@ pub const REQUEST_COUNTERS: [(&str, &str, &str); 8] = [
 ];
 
 /// The client addresses, starting at member `first`. Agents that list them in turn spread their connections evenly.
-pub fn endpoints(first: usize) -> Vec<String> {
+pub(super) fn endpoints(first: usize) -> Vec<String> {
     (first..first + CLIENT_PORTS.len())
         .map(|at| format!("{}:{}", CLIENT.address(), CLIENT_PORTS[at % 3]))
         .collect()
 }
 
 /// A client for the benchmark's own requests.
-pub fn patient_client() -> Result<Client> {
+pub(super) fn patient_client() -> Result<Client> {
     Ok(Client::new(Config { try_timeout: SETUP_TIMEOUT, ..Config::new(endpoints(0)) })?)
 }
 
 /// Runs `work` in a new runtime, so that all its tasks and connections end with it.
-pub fn in_runtime<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) fn in_runtime<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, work)
 }
 
 /// A running etcd with default settings. Dropping it removes its data.
-pub struct Etcd {
+pub(super) struct Etcd {
     members: Vec<ChildGuard>,
     directory: PathBuf,
 }
 
 /// The counters of all members at one time, summed.
-pub struct Reading {
+pub(super) struct Reading {
     at: Instant,
     /// The metrics by name and gRPC method.
     metrics: BTreeMap<(String, String), f64>,
@@ -74,7 +74,7 @@ pub struct Reading {
 
 /// The activity between two readings. Rates are per second.
 #[derive(Clone)]
-pub struct Rates {
+pub(super) struct Rates {
     /// In the order of [`REQUEST_COUNTERS`].
     pub requests: [f64; 8],
     pub watches: f64,
@@ -92,7 +92,7 @@ pub struct Rates {
 
 impl Etcd {
     /// Starts the members with empty databases, and waits for a quorum.
-    pub fn start(lab: &Lab) -> Result<Etcd> {
+    pub(super) fn start(lab: &Lab) -> Result<Etcd> {
         let root = paths::lab_dir(&lab.name);
         let peer = |port: u16| format!("http://127.0.0.1:{}", port + 10);
         let all = CLIENT_PORTS.map(|port| format!("{port}={}", peer(port))).join(",");
@@ -128,14 +128,14 @@ impl Etcd {
     }
 
     /// Discards all history, as etcd's periodic compaction does.
-    pub async fn compact(&self) -> Result<()> {
+    pub(super) async fn compact(&self) -> Result<()> {
         let (client, deadline) = (patient_client()?, Instant::now() + SETUP_TIMEOUT);
         let revision = client.read(Keys::one("health"), deadline).await?.header.revision;
         Ok(client.compact(revision, deadline).await.map(drop)?)
     }
 
     /// Reads the members' metrics and process counters.
-    pub async fn read(&self) -> Result<Reading> {
+    pub(super) async fn read(&self) -> Result<Reading> {
         let mut reading = Reading {
             at: Instant::now(),
             metrics: BTreeMap::new(),
@@ -179,7 +179,7 @@ impl Reading {
     }
 
     /// The activity since an earlier reading.
-    pub fn since(&self, earlier: &Reading) -> Rates {
+    pub(super) fn since(&self, earlier: &Reading) -> Rates {
         let (seconds, members) = ((self.at - earlier.at).as_secs_f64(), CLIENT_PORTS.len() as f64);
         let rate =
             |name: &str, method: &str| (self.metric(name, method) - earlier.metric(name, method)) / seconds;

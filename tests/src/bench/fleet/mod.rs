@@ -28,7 +28,7 @@ use traffic::Traffic;
 
 /// The command-line arguments of `cargo lab bench fleet`.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub(super) struct Arguments {
     /// The numbers of three-member clusters.
     #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = clap::value_parser!(u32).range(1..=99_999))]
     clusters: Vec<u32>,
@@ -41,7 +41,7 @@ pub struct Arguments {
 }
 
 /// Runs the benchmark and prints its tables. Returns whether the emulated traffic matched the real one.
-pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+pub(super) fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     // Each emulated member has a connection, and etcd inherits the limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })

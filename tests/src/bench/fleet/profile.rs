@@ -19,7 +19,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// A replication mode and a `ttl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Profile {
+pub(super) struct Profile {
     is_quorum: bool,
     /// In seconds; `None` for the default.
     ttl: Option<u32>,
@@ -45,7 +45,7 @@ impl fmt::Display for Profile {
 }
 
 /// Runs one real cluster with continuous writes, records its traffic in each profile, and ends it.
-pub fn record(members: &Members, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
+pub(super) fn record(members: &Members, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
     members
         .cluster
         .dcs(json!({"ttl": null, "loop_wait": null, "retry_timeout": null, "maximum_lag_on_failover": null}));

@@ -11,7 +11,7 @@ const RELATIVE_TOLERANCE: f64 = 0.15;
 const EVENTS_TOLERANCE: f64 = 0.25;
 
 /// The results for one fleet.
-pub struct Row {
+pub(super) struct Row {
     pub profile: Profile,
     pub clusters: u32,
     pub timing: Timing,
@@ -73,13 +73,13 @@ fn header(label: &str, titles: Vec<String>) -> String {
 }
 
 /// One column for each fleet.
-pub fn fleets(rows: &[Row]) -> String {
+pub(crate) fn fleets(rows: &[Row]) -> String {
     let titles = rows.iter().map(|row| format!("{} {}", row.clusters, row.profile)).collect();
     header("Clusters", titles) + &FIGURES.map(|(label, cell)| line(label, rows.iter().map(cell))).concat()
 }
 
 /// Compares the counters for one real and one emulated cluster in each profile. Also returns whether all of them match.
-pub fn comparison(profiles: &[(Profile, Rates, Rates)]) -> (String, bool) {
+pub(super) fn comparison(profiles: &[(Profile, Rates, Rates)]) -> (String, bool) {
     let mut table =
         header("One cluster, real / emulated", profiles.iter().map(|it| it.0.to_string()).collect());
     let mut all_match = true;

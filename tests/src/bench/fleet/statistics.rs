@@ -7,34 +7,34 @@ use primacy_etcd::Instant;
 
 /// Waits that begin and end, each identified by a number. Only those that end during the measurement are kept.
 #[derive(Default)]
-pub struct Waits {
+pub(super) struct Waits {
     pending: BTreeMap<usize, Instant>,
     ended: Vec<Duration>,
 }
 
 impl Waits {
     /// Starts a wait, unless it is pending.
-    pub fn begin(&mut self, id: usize) {
+    pub(super) fn begin(&mut self, id: usize) {
         self.pending.entry(id).or_insert_with(Instant::now);
     }
 
     /// Ends a wait, if it is pending.
-    pub fn end(&mut self, id: usize) {
+    pub(super) fn end(&mut self, id: usize) {
         self.ended.extend(self.pending.remove(&id).map(|began| began.elapsed()));
     }
 
     /// Forgets the waits that have ended.
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.ended.clear();
     }
 
     /// The number of waits that have ended.
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.ended.len()
     }
 
     /// The waits so far. Pending ones count if they have lasted longer than `limit`, or a stalled etcd would look fast.
-    pub fn distribution(&self, limit: Duration) -> Distribution {
+    pub(super) fn distribution(&self, limit: Duration) -> Distribution {
         let overdue = self.pending.values().map(Instant::elapsed).filter(|wait| *wait > limit);
         let mut sorted: Vec<_> = self.ended.iter().copied().chain(overdue).collect();
         sorted.sort_unstable();
@@ -43,25 +43,25 @@ impl Waits {
 }
 
 /// The lengths of waits.
-pub struct Distribution {
+pub(super) struct Distribution {
     sorted: Vec<Duration>,
     over_limit: usize,
 }
 
 impl Distribution {
     /// The length that this share of the waits does not exceed.
-    pub fn quantile(&self, share: f64) -> Option<Duration> {
+    pub(super) fn quantile(&self, share: f64) -> Option<Duration> {
         self.sorted.get(((self.sorted.len() as f64 * share).ceil() as usize).saturating_sub(1)).copied()
     }
 
     /// The share of the waits that exceeded the limit.
-    pub fn share_over_limit(&self) -> f64 {
+    pub(crate) fn share_over_limit(&self) -> f64 {
         self.over_limit as f64 / self.sorted.len().max(1) as f64
     }
 }
 
 /// The heartbeats of one measurement.
-pub struct Heartbeats {
+pub(super) struct Heartbeats {
     /// Confirmed heartbeats per second.
     pub rate: f64,
     /// From the first attempt until a heartbeat is confirmed; the limit is the request timeout.

@@ -10,15 +10,15 @@ use tokio::time::timeout_at;
 use super::etcd::{Etcd, Rates, SETUP_TIMEOUT, patient_client};
 
 /// The keys that each heartbeat compares, below the cluster's prefix.
-pub const LEASE_RECORD: &str = "primacy/reign";
-pub const HEARTBEAT_RECORD: &str = "primacy/beat";
+pub(crate) const LEASE_RECORD: &str = "primacy/reign";
+pub(crate) const HEARTBEAT_RECORD: &str = "primacy/beat";
 
 /// The shortest recording. It is a multiple of the usual intervals of lease renewals and member keys.
 const WINDOW: Duration = Duration::from_secs(15);
 
 /// The durations that the agent derives from its settings.
 #[derive(Clone, Copy)]
-pub struct Timing {
+pub(super) struct Timing {
     pub ttl: Duration,
     pub request_timeout: Duration,
     pub retry_delay: Duration,
@@ -30,7 +30,7 @@ pub struct Timing {
 
 /// A key below the cluster's prefix, with its value.
 #[derive(Clone)]
-pub struct Entry {
+pub(super) struct Entry {
     pub key: String,
     pub value: Vec<u8>,
     pub has_lease: bool,
@@ -38,14 +38,14 @@ pub struct Entry {
 
 /// A write that recurs, with the keys of each recorded instance.
 #[derive(Clone)]
-pub struct Series {
+pub(super) struct Series {
     pub interval: Duration,
     pub writes: Vec<Vec<Entry>>,
 }
 
 /// Everything that the emulator needs to know about a cluster.
 #[derive(Clone)]
-pub struct Traffic {
+pub(super) struct Traffic {
     pub timing: Timing,
     pub keys: Vec<Entry>,
     pub heartbeats: Series,
@@ -54,7 +54,7 @@ pub struct Traffic {
 }
 
 /// Watches the cluster at `prefix`. Returns its traffic, and etcd's counters for the same time, which include this watch.
-pub async fn observe(etcd: &Etcd, prefix: &str, timing: Timing) -> Result<(Traffic, Rates)> {
+pub(super) async fn observe(etcd: &Etcd, prefix: &str, timing: Timing) -> Result<(Traffic, Rates)> {
     let entry = |found: &KeyValue| Entry {
         key: String::from_utf8_lossy(&found.key[prefix.len()..]).into_owned(),
         value: found.value.clone(),

@@ -9,7 +9,7 @@ use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::cases::procedures::deployment::{etcdctl, refused};
 
 /// A standby moves as planned, and the primary while it runs, which makes it hand over. Both keep their etcd members.
-pub fn three_hosts(cluster: &Cluster) -> Result<()> {
+pub(crate) fn three_hosts(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = hosts::start(cluster, &default_etcd(cluster))?;
     for (node, is_planned) in [(&c, true), (&a, false)] {
         let before = wait_members(node, 3)?;
@@ -37,7 +37,7 @@ pub fn three_hosts(cluster: &Cluster) -> Result<()> {
 }
 
 /// The learner moves, and then the only voter.
-pub fn two_hosts(cluster: &Cluster) -> Result<()> {
+pub(crate) fn two_hosts(cluster: &Cluster) -> Result<()> {
     let [a, b] = hosts::start(cluster, &default_etcd(cluster))?;
     for (node, other) in [(&b, &a), (&a, &b)] {
         hosts::stop(node)?;
@@ -57,7 +57,7 @@ pub fn two_hosts(cluster: &Cluster) -> Result<()> {
 }
 
 /// No member can reach another at a known address, so etcd must be recovered.
-pub fn all_hosts(cluster: &Cluster) -> Result<()> {
+pub(super) fn all_hosts(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = hosts::start(cluster, &default_etcd(cluster))?;
     let nodes = [&c, &b, &a];
     nodes.iter().try_for_each(|node| node.stop())?;

@@ -12,7 +12,7 @@ const LAG: usize = 11111;
 const CHANGE_VALUE: &str = r#"cd etcd/data/member/snap; export LC_ALL=C
     sed -i 's/failover":11111/failover":99999/g' db; grep -q 'failover":99999' db"#;
 
-pub fn replaced(cluster: &Cluster) -> Result<()> {
+pub(super) fn replaced(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = hosts::start(cluster, &default_etcd(cluster))?;
     hosts::set_lag(&a, LAG)?;
     let erase_header = "dd if=/dev/zero of=etcd/data/member/snap/db bs=8192 count=1 conv=notrunc";
@@ -34,7 +34,7 @@ pub fn replaced(cluster: &Cluster) -> Result<()> {
 }
 
 /// The only voter is damaged, so the learner has the only intact copy.
-pub fn disputed(cluster: &Cluster) -> Result<()> {
+pub(crate) fn disputed(cluster: &Cluster) -> Result<()> {
     let [a, b] = hosts::start(cluster, &default_etcd(cluster))?;
     hosts::set_lag(&a, LAG)?;
     hosts::stop(&a)?;
@@ -61,7 +61,7 @@ pub fn disputed(cluster: &Cluster) -> Result<()> {
 }
 
 /// Without the volume, the agent replaces its member. In the second round, the new member does not get to start.
-pub fn missing_volume(cluster: &Cluster) -> Result<()> {
+pub(crate) fn missing_volume(cluster: &Cluster) -> Result<()> {
     let etcd = default_etcd(cluster);
     let [_, _, node] = hosts::start(cluster, &etcd)?;
     for starts in [true, false] {

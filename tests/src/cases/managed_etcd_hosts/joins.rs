@@ -7,7 +7,7 @@ use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 use crate::cases::procedures::deployment::{self, refused};
 use crate::network::{Action, Peer, Rule};
 
-pub fn third_fails(cluster: &Cluster) -> Result<()> {
+pub(super) fn third_fails(cluster: &Cluster) -> Result<()> {
     let (etcd, [_, _, third]) = (default_etcd(cluster), cluster.nodes());
     let [first, second] = hosts::start(cluster, &etcd)?;
     let learner = wait_members(&second, 2)?;
@@ -45,7 +45,7 @@ pub fn third_fails(cluster: &Cluster) -> Result<()> {
 }
 
 /// The third host is lost, and a new one joins under another name.
-pub fn voter_down(cluster: &Cluster) -> Result<()> {
+pub(crate) fn voter_down(cluster: &Cluster) -> Result<()> {
     let [first, _, third] = hosts::start(cluster, &default_etcd(cluster))?;
     third.crash()?;
     third.sh("rm -r data data.run etcd tls primacy.yml")?;

@@ -8,7 +8,7 @@ mod versions;
 
 use super::harness::Case;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("managed-etcd-version-refused", versions::refused_steps),
     Case::full("managed-etcd-version-upgrade", versions::upgrade),
     Case::full("managed-etcd-version-recover", versions::recover),

@@ -26,7 +26,7 @@ fn programs(cluster: &Cluster) -> Result<BTreeMap<Version, PathBuf>> {
 }
 
 /// The programs only claim their versions, because the agent must not start them.
-pub fn refused_steps(cluster: &Cluster) -> Result<()> {
+pub(crate) fn refused_steps(cluster: &Cluster) -> Result<()> {
     let (etcd, [first, _, third]) = (default_etcd(cluster), cluster.nodes());
     let claim = |node: &Node, version: &str| {
         install_script(
@@ -80,7 +80,7 @@ pub fn refused_steps(cluster: &Cluster) -> Result<()> {
 }
 
 /// Restarts the members with each program in turn, and lets one join anew with each. The primary keeps running.
-pub fn upgrade(cluster: &Cluster) -> Result<()> {
+pub(super) fn upgrade(cluster: &Cluster) -> Result<()> {
     let programs = programs(cluster)?;
     let (mut running, oldest) = programs.first_key_value().context("no etcd")?;
     let [a, b, c] = hosts::start(cluster, oldest)?;
@@ -121,7 +121,7 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
 }
 
 /// Recovers with each program from the data and from a snapshot, with and without etcd's tools.
-pub fn recover(cluster: &Cluster) -> Result<()> {
+pub(super) fn recover(cluster: &Cluster) -> Result<()> {
     let programs = programs(cluster)?;
     let [node] = hosts::start(cluster, programs.values().next().context("no etcd")?)?;
     let mut lag = 1000;

@@ -15,7 +15,7 @@ const PACKAGES: &[Requirement] = &[
 ];
 
 /// Follows the manual: generate the configurations, stop everything, adopt. Then the primary's host fails.
-pub fn adopt_pair(cluster: &Cluster) -> Result<()> {
+pub(crate) fn adopt_pair(cluster: &Cluster) -> Result<()> {
     packages::install_for(PACKAGES)?;
     let ([a, b], monitor) = (cluster.nodes(), cluster.client());
     let monitor_job = create(&monitor, CLIENT, "monitor")?;

@@ -9,7 +9,7 @@ use crate::network::CLIENT;
 use crate::system::postgres;
 
 /// Makes `generated.yml` the node's configuration, with the lab's etcd and `password` for both roles.
-pub fn install(node: &Node, password: &str) -> Result<()> {
+pub(super) fn install(node: &Node, password: &str) -> Result<()> {
     let text = node.sh("cat generated.yml")?;
     ensure!(text.matches("password: null").count() == 2, "{text}");
     let text = text.replace("password: null", &format!("password: {password}"));

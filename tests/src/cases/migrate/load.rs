@@ -5,10 +5,10 @@ use anyhow::{Context, Result, ensure};
 use crate::cases::harness::{Cluster, Job, Node, Shell, TIMEOUT, wait_until};
 
 /// Each transaction inserts one row into this table.
-pub const ROWS: &str = "SELECT count(*) FROM pgbench_history";
+pub(crate) const ROWS: &str = "SELECT count(*) FROM pgbench_history";
 
 /// A running pgbench.
-pub struct Load {
+pub(super) struct Load {
     client: Shell,
     job: Job,
     /// The rows that existed at the start.
@@ -16,12 +16,12 @@ pub struct Load {
 }
 
 /// Runs a query over TCP, which every `pg_hba.conf` of these cases allows.
-pub fn query(node: &Node, sql: &str) -> Result<String> {
+pub(super) fn query(node: &Node, sql: &str) -> Result<String> {
     node.sql_in(&format!("host={} dbname=postgres", node.host.address()), &[sql])
 }
 
 /// Creates pgbench's tables.
-pub fn create_tables(cluster: &Cluster, primary: &Node) -> Result<()> {
+pub(crate) fn create_tables(cluster: &Cluster, primary: &Node) -> Result<()> {
     cluster
         .client()
         .run(&["pgbench", "-iq", "-I", "dtGp", "-h", &primary.host.address().to_string()])
@@ -30,7 +30,7 @@ pub fn create_tables(cluster: &Cluster, primary: &Node) -> Result<()> {
 
 impl Load {
     /// Starts pgbench and waits for its first commit.
-    pub fn start(cluster: &Cluster, primary: &Node) -> Result<Load> {
+    pub(super) fn start(cluster: &Cluster, primary: &Node) -> Result<Load> {
         let (client, before) = (cluster.client(), query(primary, ROWS)?.parse()?);
         let script = format!(
             "echo $$ > pgbench.pid; exec pgbench -n -c 2 -R 20 -T 3600 -h {}",
@@ -42,7 +42,7 @@ impl Load {
     }
 
     /// Ends the run, and fails if a transaction has failed or a session was lost. Returns the number of rows.
-    pub fn finish(self, primary: &Node) -> Result<u64> {
+    pub(super) fn finish(self, primary: &Node) -> Result<u64> {
         wait_for_commits(primary)?;
         // pgbench's own timer ends a run with this signal.
         self.client.sh("kill -ALRM $(cat pgbench.pid)")?;
@@ -54,7 +54,7 @@ impl Load {
     }
 
     /// Waits until pgbench has lost its server. Returns the number of rows whose commit was acknowledged.
-    pub fn acknowledged(self) -> Result<u64> {
+    pub(super) fn acknowledged(self) -> Result<u64> {
         Ok(self.before + processed(&self.job.wait(TIMEOUT)?.text)?)
     }
 }

@@ -9,7 +9,7 @@ mod stolon;
 
 use super::harness::{Case, Store};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("migrate-patroni-async", running::asynchronous),
     Case::full("migrate-patroni-sync", running::synchronous),
     Case::full("migrate-back-to-patroni", running::back_to_patroni),

@@ -12,20 +12,20 @@ const DAEMON: &str =
     "import os; open('patroni.pid', 'w').write(str(os.getpid())); from patroni.__main__ import main; main()";
 
 /// Patroni, installed in a lab.
-pub struct Patroni {
+pub(super) struct Patroni {
     installation: Installation,
     running: Vec<(Node, Job)>,
 }
 
 impl Patroni {
     /// Installs Patroni where the user postgres can read it, and shortens its intervals.
-    pub fn install(cluster: &Cluster) -> Result<Patroni> {
+    pub(super) fn install(cluster: &Cluster) -> Result<Patroni> {
         cluster.dcs(json!({ "ttl": 30, "loop_wait": 1, "retry_timeout": 10 }));
         Ok(Patroni { installation: Installation::copy_into(cluster.lab())?, running: Vec::new() })
     }
 
     /// Starts Patroni on the nodes, and waits until the others stream from the first.
-    pub fn start(&mut self, nodes: &[&Node]) -> Result<()> {
+    pub(super) fn start(&mut self, nodes: &[&Node]) -> Result<()> {
         for (index, node) in nodes.iter().enumerate() {
             let job = node.spawn(&[
                 "env",
@@ -44,7 +44,7 @@ impl Patroni {
     }
 
     /// Waits until `standbys` stream from `leader`, and Patroni knows that.
-    pub fn wait_for_standbys(&self, leader: &Node, standbys: &[&Node]) -> Result<()> {
+    pub(super) fn wait_for_standbys(&self, leader: &Node, standbys: &[&Node]) -> Result<()> {
         self.explain(wait_until("the standbys stream under Patroni", TIMEOUT, || {
             let members = leader.get("/cluster")?.body["members"].take();
             let listed =
@@ -58,19 +58,19 @@ impl Patroni {
     }
 
     /// Runs `patronictl`.
-    pub fn ctl(&self, node: &Node, args: &str) -> Result<()> {
+    pub(super) fn ctl(&self, node: &Node, args: &str) -> Result<()> {
         let output = self.explain(self.installation.ctl(node, args))?;
         ensure!(output.contains("Success"), "patronictl {args}: {output}");
         Ok(())
     }
 
     /// Runs `patronictl edit-config`, which writes to the store itself.
-    pub fn edit_config(&self, node: &Node, args: &str) -> Result<()> {
+    pub(crate) fn edit_config(&self, node: &Node, args: &str) -> Result<()> {
         self.installation.ctl(node, &format!("edit-config --force --quiet {args}")).map(drop)
     }
 
     /// Stops Patroni on one node as its service does, with SIGTERM to the main process.
-    pub fn stop(&mut self, node: &Node) -> Result<()> {
+    pub(super) fn stop(&mut self, node: &Node) -> Result<()> {
         for (_, job) in self.running.extract_if(.., |(other, _)| other == node) {
             node.sh("kill $(cat patroni.pid)")?;
             job.wait(TIMEOUT)?;
@@ -79,7 +79,7 @@ impl Patroni {
     }
 
     /// Pauses the cluster, and stops Patroni everywhere.
-    pub fn pause_and_stop(&mut self, nodes: &[&Node]) -> Result<()> {
+    pub(crate) fn pause_and_stop(&mut self, nodes: &[&Node]) -> Result<()> {
         self.ctl(nodes[0], "pause --wait")?;
         nodes.iter().try_for_each(|node| self.stop(node))
     }

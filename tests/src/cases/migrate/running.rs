@@ -9,7 +9,7 @@ use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::{CLIENT, Rule, SUBNET};
 
 /// Patroni's keys are in the v2 keyspace, the files are laid out as on Debian, and the timeline is above 1.
-pub fn asynchronous(cluster: &Cluster) -> Result<()> {
+pub(super) fn asynchronous(cluster: &Cluster) -> Result<()> {
     let _etcd = use_v2_keyspace(cluster)?;
     let mut patroni = Patroni::install(cluster)?;
     let [a, b, c] = cluster.nodes();
@@ -48,7 +48,7 @@ pub fn asynchronous(cluster: &Cluster) -> Result<()> {
 }
 
 /// Patroni's keys are in the v3 keyspace. Each unsafe state is refused, and the adoption is killed at several stages.
-pub fn synchronous(cluster: &Cluster) -> Result<()> {
+pub(super) fn synchronous(cluster: &Cluster) -> Result<()> {
     let mut patroni = Patroni::install(cluster)?;
     cluster.dcs(json!({ "synchronous_mode": true }));
     let [a, b, c] = cluster.nodes();
@@ -105,7 +105,7 @@ pub fn synchronous(cluster: &Cluster) -> Result<()> {
 }
 
 /// One server has been restarted by its guard, and two have not. None is restarted on the way back.
-pub fn back_to_patroni(cluster: &Cluster) -> Result<()> {
+pub(crate) fn back_to_patroni(cluster: &Cluster) -> Result<()> {
     let mut patroni = Patroni::install(cluster)?;
     cluster.dcs(json!({ "synchronous_mode": "quorum" }));
     let [a, b, c] = cluster.nodes();
@@ -142,7 +142,7 @@ pub fn back_to_patroni(cluster: &Cluster) -> Result<()> {
 }
 
 /// Patroni's keys are in Consul or ZooKeeper. patronictl keeps working after the takeover.
-pub fn on_other_store(cluster: &Cluster) -> Result<()> {
+pub(crate) fn on_other_store(cluster: &Cluster) -> Result<()> {
     let mut patroni = Patroni::install(cluster)?;
     cluster.dcs(json!({ "synchronous_mode": true }));
     let [a, b, c] = cluster.nodes();

@@ -8,7 +8,7 @@ use crate::cases::harness::{Cluster, Node};
 
 /// The cluster has a synchronous standby and a user's slot. The new configuration is asynchronous at first, so Stolon's
 /// `synchronous_standby_names` would block every commit.
-pub fn adopt_keepers(cluster: &Cluster) -> Result<()> {
+pub(crate) fn adopt_keepers(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.nodes();
     a.sh("initdb -N -k -D keeper/postgres")?;
     start_keeper(&a, "synchronous_standby_names = 'stolon_db2'\n")?;

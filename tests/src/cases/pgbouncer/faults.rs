@@ -29,7 +29,7 @@ fn fails_over(cluster: &Cluster, pooler: &Pooler, old: &Node) -> Result<()> {
 }
 
 /// The agent that has paused PgBouncer fails before it can resume it.
-pub fn crashes_during_a_pause(cluster: &Cluster) -> Result<()> {
+pub(crate) fn crashes_during_a_pause(cluster: &Cluster) -> Result<()> {
     let (nodes, pooler) = start::<2>(cluster, json!({ "drain_timeout": 20, "pause_timeout": 25 }))?;
     let expired = || nodes.iter().any(|node| node.log().contains("within pause_timeout"));
 
@@ -65,7 +65,7 @@ pub fn crashes_during_a_pause(cluster: &Cluster) -> Result<()> {
 }
 
 /// The old primary's host drops all packets while its connections fill the pool.
-pub fn black_holed_primary(cluster: &Cluster) -> Result<()> {
+pub(crate) fn black_holed_primary(cluster: &Cluster) -> Result<()> {
     let ([first, second], mut pooler) = start(cluster, json!({}))?;
     let main = cluster.client().home().join("pgbouncer.ini");
     fs::write(&main, fs::read_to_string(&main)? + "default_pool_size = 2\n")?;
@@ -86,7 +86,7 @@ pub fn black_holed_primary(cluster: &Cluster) -> Result<()> {
 }
 
 /// Each mistake is reported. A PgBouncer that is down prevents no switchover.
-pub fn mistakes(cluster: &Cluster) -> Result<()> {
+pub(super) fn mistakes(cluster: &Cluster) -> Result<()> {
     let ([first, second], mut pooler) = start(cluster, json!({}))?;
     let failing = |node: &Node, count: u32| {
         wait_until("the metric changes", TIMEOUT, || {
@@ -134,7 +134,7 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
 }
 
 /// A switchover that PgBouncer could not follow is refused, and the check costs its clients nothing.
-pub fn unprepared_candidate(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unprepared_candidate(cluster: &Cluster) -> Result<()> {
     let ([first, second], pooler) = start(cluster, json!({ "drain_timeout": 20 }))?;
     cluster.wait_electable(&[&second])?;
     first.run(&["pgbench", "-iq", "-I", "dtGp"])?;
@@ -169,7 +169,7 @@ pub fn unprepared_candidate(cluster: &Cluster) -> Result<()> {
 }
 
 /// With TLS, a reload of PgBouncer before 1.24 marks the connections of every entry as obsolete.
-pub fn failover_spares_other_entries(cluster: &Cluster) -> Result<()> {
+pub(crate) fn failover_spares_other_entries(cluster: &Cluster) -> Result<()> {
     let more = format!(
         "server_tls_sslmode = require\n[databases]\nreports = host={} dbname=postgres",
         NODES[2].address()
@@ -193,7 +193,7 @@ pub fn failover_spares_other_entries(cluster: &Cluster) -> Result<()> {
 }
 
 /// The check of the candidate's file also stops a scheduled switchover and that of a rolling restart.
-pub fn unattended_switchovers(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unattended_switchovers(cluster: &Cluster) -> Result<()> {
     let ([first, second], pooler) = start(cluster, json!({}))?;
     cluster.wait_electable(&[&second])?;
     fs::remove_file(pooler.member_file("h2"))?;

@@ -10,7 +10,7 @@ pub(crate) use self::pooler::{Pooler, section};
 use super::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::CLIENT;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("pgbouncer-switchovers", planned::twenty_switchovers),
     Case::quick("pgbouncer-rolling-restart", planned::rolling_restart),
     Case::full("pgbouncer-planned", planned::every_kind),

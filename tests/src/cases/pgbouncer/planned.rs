@@ -41,7 +41,7 @@ fn finish(primary: &Node, loads: impl IntoIterator<Item = Pgbench>) -> Result<()
 }
 
 /// One PgBouncer runs on the client host and one on a member. Some clients open a connection for each transaction.
-pub fn twenty_switchovers(cluster: &Cluster) -> Result<()> {
+pub(crate) fn twenty_switchovers(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [_, _, third] = cluster.nodes();
     let (remote, local) =
@@ -67,7 +67,7 @@ pub fn twenty_switchovers(cluster: &Cluster) -> Result<()> {
 }
 
 /// A rolling restart whose command is killed. The agents finish it, and no transaction fails.
-pub fn rolling_restart(cluster: &Cluster) -> Result<()> {
+pub(super) fn rolling_restart(cluster: &Cluster) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
     cluster.configure(section(&[&pooler]));
     cluster.configure(json!({ "primacy": { "pgbouncer": long_timeouts() } }));
@@ -87,7 +87,7 @@ pub fn rolling_restart(cluster: &Cluster) -> Result<()> {
 }
 
 /// Every other way to stop a primary on purpose, over TLS.
-pub fn every_kind(cluster: &Cluster) -> Result<()> {
+pub(crate) fn every_kind(cluster: &Cluster) -> Result<()> {
     let client = cluster.client();
     client.sh(&format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=pooler -addext subjectAltName=IP:{} \
@@ -132,7 +132,7 @@ pub fn every_kind(cluster: &Cluster) -> Result<()> {
 }
 
 /// HAProxy closes the sessions to a member that fails its check.
-pub fn behind_haproxy(cluster: &Cluster) -> Result<()> {
+pub(crate) fn behind_haproxy(cluster: &Cluster) -> Result<()> {
     packages::install_tools()?;
     let client = cluster.client();
     let server =
@@ -150,7 +150,7 @@ pub fn behind_haproxy(cluster: &Cluster) -> Result<()> {
 }
 
 /// `primacy proxy` holds new connections, so the resume needs no delay.
-pub fn behind_the_proxy(cluster: &Cluster) -> Result<()> {
+pub(crate) fn behind_the_proxy(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [first] = cluster.nodes();
     first.configure(json!({ "proxy": { "read_write": format!("{}:5000", first.host.address()) } }));
@@ -178,7 +178,7 @@ fn switch_behind(cluster: &Cluster, proxy: &str, resume_delay: u64) -> Result<()
 }
 
 /// A transaction that outlasts the drain fails alone. An operator's pauses survive a switchover.
-pub fn operator_and_long_transactions(cluster: &Cluster) -> Result<()> {
+pub(crate) fn operator_and_long_transactions(cluster: &Cluster) -> Result<()> {
     let ([first, second], pooler) = start(cluster, json!({ "drain_timeout": 4, "pause_timeout": 100 }))?;
     let entries = "postgres = {server}\nother = {server} dbname=postgres\nsessions = {server} dbname=postgres pool_mode=session";
     write_member_files(&cluster.client(), "pgbouncer.ini", entries, "primacy_pause")?;

@@ -11,17 +11,17 @@ use crate::network::{Host, NODES};
 use crate::system::paths;
 
 /// The password of the admin user `primacy`.
-pub const PASSWORD: &str = "lab 'pool' $ecret";
+pub(super) const PASSWORD: &str = "lab 'pool' $ecret";
 
 /// Each transaction of pgbench inserts one row into this table.
-pub const ROWS: &str = "SELECT count(*) FROM pgbench_history";
+pub(crate) const ROWS: &str = "SELECT count(*) FROM pgbench_history";
 
 /// A name that needs quoting in every command.
 const CONFIG_DIR: &str = "member's files";
 
 /// One PgBouncer process.
 #[derive(Debug)]
-pub struct Pooler {
+pub(crate) struct Pooler {
     shell: Shell,
     host: Host,
     port: u16,
@@ -29,7 +29,7 @@ pub struct Pooler {
 }
 
 /// Writes a file for each member, with these entries and a marker. `{server}` stands for the member's address.
-pub fn write_member_files(shell: &Shell, base: &str, entries: &str, marker: &str) -> Result<()> {
+pub(crate) fn write_member_files(shell: &Shell, base: &str, entries: &str, marker: &str) -> Result<()> {
     fs::create_dir_all(shell.home().join(CONFIG_DIR))?;
     for member in NODES {
         let entries = entries.replace("{server}", &format!("host={} port=5432", member.address()));
@@ -40,7 +40,7 @@ pub fn write_member_files(shell: &Shell, base: &str, entries: &str, marker: &str
 }
 
 /// The configuration of the agents for PgBouncer instances with member files.
-pub fn section(poolers: &[&Pooler]) -> Value {
+pub(crate) fn section(poolers: &[&Pooler]) -> Value {
     let hosts: Vec<_> =
         poolers.iter().map(|pooler| format!("{}:{}", pooler.host.address(), pooler.port)).collect();
     // The lab's hosts share one file system, so the path leads to the home directory of whichever PgBouncer opens it.
@@ -52,7 +52,7 @@ pub fn section(poolers: &[&Pooler]) -> Value {
 
 impl Pooler {
     /// Starts a PgBouncer whose member files define the database `postgres`. `more` is added to its main file.
-    pub fn start(shell: &Shell, host: Host, more: &str) -> Result<Pooler> {
+    pub(crate) fn start(shell: &Shell, host: Host, more: &str) -> Result<Pooler> {
         let mut pooler = Pooler { shell: shell.clone(), host, port: 6432, job: None };
         let main = format!(
             "[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\nauth_type = scram-sha-256\n\
@@ -72,12 +72,12 @@ impl Pooler {
     }
 
     /// Kills the process.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.job = None;
     }
 
     /// Replaces the process with one that has loaded only the main file.
-    pub fn restart(&mut self) -> Result<()> {
+    pub(crate) fn restart(&mut self) -> Result<()> {
         self.kill();
         let program = paths::program("pgbouncer").context("pgbouncer is not installed")?;
         self.job = Some(self.shell.spawn(&[&program.display().to_string(), "pgbouncer.ini"])?);
@@ -85,42 +85,42 @@ impl Pooler {
     }
 
     /// The file that points PgBouncer at a member.
-    pub fn member_file(&self, member: &str) -> PathBuf {
+    pub(crate) fn member_file(&self, member: &str) -> PathBuf {
         self.shell.home().join(CONFIG_DIR).join(format!("{member}.ini"))
     }
 
     /// The connection string of a client.
-    pub fn conninfo(&self, database: &str) -> String {
+    pub(crate) fn conninfo(&self, database: &str) -> String {
         let user = if database == "pgbouncer" { "primacy" } else { "postgres" };
         let (host, port, password) = (self.host.address(), self.port, PASSWORD.replace('\'', "\\'"));
         format!("host={host} port={port} dbname='{database}' user={user} password='{password}'")
     }
 
     /// Runs a command of the admin console.
-    pub fn admin(&self, command: &str) -> Result<String> {
+    pub(crate) fn admin(&self, command: &str) -> Result<String> {
         self.shell.sql_in(&self.conninfo("pgbouncer"), &[command])
     }
 
     /// Runs statements as a client, in the background.
-    pub fn spawn_sql(&self, statements: &[&str]) -> Result<Job> {
+    pub(crate) fn spawn_sql(&self, statements: &[&str]) -> Result<Job> {
         self.shell.spawn_sql(&self.conninfo("postgres"), statements)
     }
 
     /// Whether this entry of `[databases]` is paused.
-    pub fn is_paused(&self, name: &str) -> Result<bool> {
+    pub(crate) fn is_paused(&self, name: &str) -> Result<bool> {
         let rows = self.admin("SHOW DATABASES")?;
         let row = rows.lines().find(|row| row.starts_with(&format!("{name}|"))).context("no such entry")?;
         Ok(row.rsplit('|').nth(1) == Some("1"))
     }
 
     /// Waits until the marker of a pause of all databases is set or cleared.
-    pub fn wait_marked(&self, expected: bool) -> Result<()> {
+    pub(crate) fn wait_marked(&self, expected: bool) -> Result<()> {
         let description = if expected { "PgBouncer is paused" } else { "PgBouncer is resumed" };
         wait_until(description, TIMEOUT, || Ok(self.is_paused("primacy_pause")? == expected))
     }
 
     /// Waits until clients reach a writable server on this host.
-    pub fn wait_serves(&self, primary: Host) -> Result<()> {
+    pub(crate) fn wait_serves(&self, primary: Host) -> Result<()> {
         wait_until(&format!("PgBouncer serves {primary}"), TIMEOUT, || {
             let query = "SELECT host(inet_server_addr()), pg_is_in_recovery()";
             Ok(self.spawn_sql(&[query])?.wait(10)?.checked()? == format!("{}|f", primary.address()))
@@ -128,7 +128,7 @@ impl Pooler {
     }
 
     /// Starts pgbench's default script.
-    pub fn pgbench(&self, options: &str) -> Result<Pgbench> {
+    pub(crate) fn pgbench(&self, options: &str) -> Result<Pgbench> {
         let pid_file = format!("pgbench{}.pid", options.replace(' ', ""));
         let script = format!("echo $$ > {pid_file}; exec pgbench -n -T 3600 {options} \"$0\"");
         let job = self.shell.spawn(&["sh", "-c", &script, &self.conninfo("postgres")])?;
@@ -137,7 +137,7 @@ impl Pooler {
 }
 
 /// A running pgbench.
-pub struct Pgbench {
+pub(crate) struct Pgbench {
     shell: Shell,
     pid_file: String,
     job: Job,
@@ -145,14 +145,14 @@ pub struct Pgbench {
 
 impl Pgbench {
     /// Fails if a client has had an error.
-    pub fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         let text = self.job.text();
         ensure!(self.job.is_running() && !text.contains("error"), "pgbench failed: {text}");
         Ok(())
     }
 
     /// Ends the run, and returns the number of transactions. Fails if one of them has failed.
-    pub fn finish(mut self) -> Result<u64> {
+    pub(crate) fn finish(mut self) -> Result<u64> {
         self.check()?;
         // pgbench's own timer ends a run with this signal.
         self.shell.sh(&format!("kill -ALRM $(cat {})", self.pid_file))?;

@@ -25,7 +25,7 @@ fn spawn_confirmed_switchover(member: &Node) -> Result<Job> {
     member.spawn(&["sh", "-c", &format!("echo y | script -qec '{command}' /dev/null")])
 }
 
-pub fn long_transactions(cluster: &Cluster) -> Result<()> {
+pub(crate) fn long_transactions(cluster: &Cluster) -> Result<()> {
     let [first, second] = start::<2>(cluster, None)?;
     let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
     let mut writer = host.spawn_writer()?;
@@ -68,7 +68,7 @@ pub fn long_transactions(cluster: &Cluster) -> Result<()> {
     check_writer(&mut writer)
 }
 
-pub fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
+pub(crate) fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
     let [first, ..] = start::<3>(cluster, None)?;
     let mut host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
     host.restart_with("drain_timeout: 8\npause_timeout: 10")?;
@@ -101,7 +101,7 @@ pub fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
 
 /// Each connection to the lost server can fail one transaction. A worker can meet two of them, because the server's processes
 /// do not all die at once.
-pub fn failover(cluster: &Cluster) -> Result<()> {
+pub(super) fn failover(cluster: &Cluster) -> Result<()> {
     const WORKERS: usize = 4;
     application::install(cluster)?;
     let [first, ..] = start::<3>(cluster, None)?;
@@ -159,7 +159,7 @@ pub fn failover(cluster: &Cluster) -> Result<()> {
 }
 
 /// PgBouncer's login reaches a server that has crashed, because the agent is late.
-pub fn login_after_crash(cluster: &Cluster) -> Result<()> {
+pub(crate) fn login_after_crash(cluster: &Cluster) -> Result<()> {
     let [primary, _] = start::<2>(cluster, None)?;
     let host = PoolerHost::start(cluster, cluster.client(), &primary, None)?;
     let after = |file: &str| {

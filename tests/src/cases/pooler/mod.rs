@@ -15,7 +15,7 @@ use super::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use super::procedures::deployment;
 use crate::application;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("pooler-setup", setup::from_setup_to_switchover),
     Case::full("pooler-operation", setup::keys_settings_and_restarts),
     Case::full("pooler-password", setup::changed_verifier),

@@ -14,7 +14,7 @@ use crate::network::SPARES;
 use crate::system::postgres::{self, Choice};
 use crate::tally::Skipped;
 
-pub const DRIVERS: [Driver; 4] = [Driver::Psycopg, Driver::Jdbc, Driver::NodePostgres, Driver::Pgx];
+pub(crate) const DRIVERS: [Driver; 4] = [Driver::Psycopg, Driver::Jdbc, Driver::NodePostgres, Driver::Pgx];
 
 const NEW_MAJOR: u32 = 18;
 const SWITCHOVERS: usize = 10;
@@ -22,16 +22,16 @@ const SWITCHOVERS: usize = 10;
 /// The time limit of a command, in seconds.
 const COMMAND_TIMEOUT: u64 = 900;
 
-pub fn with_newest_pgbouncer(cluster: &Cluster) -> Result<()> {
+pub(crate) fn with_newest_pgbouncer(cluster: &Cluster) -> Result<()> {
     every_change(cluster, Some(&postgres::newest_pgbouncer()?))
 }
 
-pub fn with_installed_pgbouncer(cluster: &Cluster) -> Result<()> {
+pub(crate) fn with_installed_pgbouncer(cluster: &Cluster) -> Result<()> {
     every_change(cluster, None)
 }
 
 /// The variables for a driver with four workers on `host`.
-pub fn saturating(host: &PoolerHost) -> &'static str {
+pub(super) fn saturating(host: &PoolerHost) -> &'static str {
     if host.prepares_statements { "WORKERS=4" } else { "WORKERS=4 UNPREPARED=1" }
 }
 

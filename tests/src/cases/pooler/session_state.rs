@@ -25,7 +25,7 @@ const SCHEMA: &str = "CREATE ROLE tenant; GRANT tenant TO app; CREATE SEQUENCE c
         'BEGIN RETURN currval(''counter'') > 0; EXCEPTION WHEN object_not_in_prerequisite_state THEN RETURN false; END'";
 
 /// With the installed PgBouncer and the newest one.
-pub fn ends_with_the_transaction(cluster: &Cluster) -> Result<()> {
+pub(crate) fn ends_with_the_transaction(cluster: &Cluster) -> Result<()> {
     let [member] = start::<1>(cluster, None)?;
     member.sql(SCHEMA)?;
     let newest = postgres::newest_pgbouncer()?;

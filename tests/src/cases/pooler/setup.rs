@@ -11,7 +11,7 @@ use crate::application::PoolerHost;
 use crate::cases::harness::{Cluster, Node, Shell, TIMEOUT, wait_until};
 use crate::lab::program::Program;
 
-pub fn from_setup_to_switchover(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_setup_to_switchover(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
     refuse_mistakes(cluster, &first)?;
     let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
@@ -85,7 +85,7 @@ fn check_logins(host: &PoolerHost, primary: &Node) -> Result<()> {
     becomes(&format!("{LATER} password=changed"), false)
 }
 
-pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
+pub(crate) fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
     let mut host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
     let mut writer = host.spawn_writer()?;
@@ -158,7 +158,7 @@ pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
 }
 
 /// A connected client cannot get a server connection after its role has a new verifier, and must learn that soon.
-pub fn changed_verifier(cluster: &Cluster) -> Result<()> {
+pub(crate) fn changed_verifier(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
     let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
     let mut writer = host.spawn_writer()?;
@@ -172,7 +172,7 @@ pub fn changed_verifier(cluster: &Cluster) -> Result<()> {
     check_writer(&mut writer)
 }
 
-pub fn client_tls(cluster: &Cluster) -> Result<()> {
+pub(super) fn client_tls(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
     let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
     let home = host.shell.home().display().to_string();

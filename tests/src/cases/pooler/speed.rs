@@ -16,7 +16,7 @@ const ALONE_PORT: u16 = 6432;
 const ROUNDS: usize = 7;
 const RUN: Duration = Duration::from_secs(3);
 
-pub fn beside_pgbouncer_alone(cluster: &Cluster) -> Result<()> {
+pub(crate) fn beside_pgbouncer_alone(cluster: &Cluster) -> Result<()> {
     application::install(cluster)?;
     let [primary, ..] = start::<3>(cluster, None)?;
     let pgbouncer = postgres::newest_pgbouncer()?;

@@ -35,7 +35,7 @@ pub(super) fn prepare_recovery(site: &Deployment, primary: &Node) -> Result<Rows
 }
 
 /// "Recovery with your own tool", with a wrong target, repeated steps, and hosts started in the wrong order.
-pub fn point_in_time(cluster: &Cluster) -> Result<()> {
+pub(crate) fn point_in_time(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let later = prepare_recovery(&site, &a)?;
 
@@ -80,7 +80,7 @@ pub fn point_in_time(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Recovery with your own tool" whose first target was too early.
-pub fn second_attempt(cluster: &Cluster) -> Result<()> {
+pub(crate) fn second_attempt(cluster: &Cluster) -> Result<()> {
     let (site, [a]) = Deployment::start(cluster)?;
     prepare_recovery(&site, &a)?;
     let restore = |target| {
@@ -101,7 +101,7 @@ pub fn second_attempt(cluster: &Cluster) -> Result<()> {
 }
 
 /// A restore to the end of the archive, after a crash has prevented step 1.
-pub fn unarchived_commits(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unarchived_commits(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     site.archive.flush(&a, TIMEOUT)?;
     let unarchived = site.ledger.write(&a)?;
@@ -120,7 +120,7 @@ pub fn unarchived_commits(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Recovery with your own tool" without `primacy remove`, and then with a host that has kept its directories.
-pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
+pub(crate) fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let later = prepare_recovery(&site, &a)?;
     [&c, &b, &a].iter().try_for_each(|node| node.stop())?;
@@ -161,7 +161,7 @@ pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Bootstrap from a backup" on new hosts, while the cluster that was believed lost still runs and archives.
-pub fn bootstrap_beside_old_cluster(cluster: &Cluster) -> Result<()> {
+pub(crate) fn bootstrap_beside_old_cluster(cluster: &Cluster) -> Result<()> {
     let (site, [old]) = Deployment::start(cluster)?;
     let [_, new, standby] = cluster.nodes();
     site.archive.flush(&old, TIMEOUT)?;
@@ -191,7 +191,7 @@ fn wait_foreign_timeline(leader: &Node) -> Result<()> {
 }
 
 /// "Restore drills", and then a drill without `archive_mode = off`.
-pub fn drill(cluster: &Cluster) -> Result<()> {
+pub(super) fn drill(cluster: &Cluster) -> Result<()> {
     let (site, [a, b]) = Deployment::start(cluster)?;
     site.check(&[&a, &b], &Rows::new())?;
     let histories = || site.archive.files().into_iter().filter(|name| name.ends_with(".history")).count();
@@ -210,7 +210,7 @@ pub fn drill(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Recovery with your own tool" to the end of the WAL, while the newest timeline in the archive is that of a drill.
-pub fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
+pub(crate) fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
     let (site, [a]) = Deployment::start(cluster)?;
     site.archive.flush(&a, TIMEOUT)?;
     let restored = site.archive.restore_with(&site.last_backup(), "-c archive_mode=on")?;
@@ -233,7 +233,7 @@ pub fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Replica methods": a re-clone from the backup, from a backup that does not exist, and of the wrong member.
-pub fn replica_method(cluster: &Cluster) -> Result<()> {
+pub(crate) fn replica_method(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     let restore_from = |backup: &str| {
@@ -257,7 +257,7 @@ pub fn replica_method(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Copying a standby yourself", and a snapshot of the same member whose `primacy.json` is not deleted.
-pub fn copy_standby(cluster: &Cluster) -> Result<()> {
+pub(crate) fn copy_standby(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let password = a.sh("grep :replicator: data.run/replication.pgpass | head -n 1 | cut -d : -f 5")?;
     let copy =
@@ -299,7 +299,7 @@ pub fn copy_standby(cluster: &Cluster) -> Result<()> {
 }
 
 /// A replica method with `keep_data`, on the wrong member and repeated.
-pub fn delta_restore(cluster: &Cluster) -> Result<()> {
+pub(crate) fn delta_restore(cluster: &Cluster) -> Result<()> {
     let (site, [a, b]) = Deployment::start(cluster)?;
     let command = site.archive.restore_backup_command(&b, &site.last_backup(), "--delta");
     let method = json!({"command": command, "no_params": true, "keep_data": true});

@@ -34,7 +34,7 @@ pub(super) fn quarantined(node: &Node) -> Result<usize> {
         .count())
 }
 
-pub fn replacing(cluster: &Cluster) -> Result<()> {
+pub(super) fn replacing(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     replace(&c)?;
@@ -68,7 +68,7 @@ pub fn replacing(cluster: &Cluster) -> Result<()> {
 }
 
 /// The runbook's "The agent refuses the data directory or the cluster": another cluster's data, and a damaged `pg_control`.
-pub fn unusable(cluster: &Cluster) -> Result<()> {
+pub(super) fn unusable(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     c.stop()?;
@@ -106,7 +106,7 @@ pub fn unusable(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Re-cloning a standby", and "Standby was promoted manually" while there is a primary.
-pub fn recloning(cluster: &Cluster) -> Result<()> {
+pub(super) fn recloning(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     refused(a.cli(&["reinit", "h3", "--wait"])?, "not confirmed")?;
@@ -143,7 +143,7 @@ pub fn recloning(cluster: &Cluster) -> Result<()> {
 }
 
 /// A quarantined directory is put back: by mistake on the only member with the last commits, and then on a standby.
-pub fn putting_back(cluster: &Cluster) -> Result<()> {
+pub(crate) fn putting_back(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let swap = |script: &str| b.stop().and_then(|()| b.sh(script)).and_then(|_| b.start());
     a.cli(&["reinit", "h2", "--wait", "--force"])?.checked()?;

@@ -15,7 +15,7 @@ use crate::cases::harness::{Archive, Cluster, Node, Output, TIMEOUT, Tool, wait_
 use crate::system::postgres;
 
 /// The cluster's surroundings. Its members are [`Node`]s.
-pub struct Deployment {
+pub(crate) struct Deployment {
     pub ledger: Ledger,
     pub archive: Archive,
     /// The label of the last base backup.
@@ -24,12 +24,12 @@ pub struct Deployment {
 
 impl Deployment {
     /// Creates a cluster of `N` members with archiving, takes a base backup, and commits some rows. The first member leads.
-    pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Deployment, [Node; N])> {
+    pub(crate) fn start<const N: usize>(cluster: &Cluster) -> Result<(Deployment, [Node; N])> {
         Deployment::start_with_etcd(cluster, None)
     }
 
     /// Like [`Deployment::start`], with the address of an `external` etcd instead of managed etcd.
-    pub fn start_with_etcd<const N: usize>(
+    pub(crate) fn start_with_etcd<const N: usize>(
         cluster: &Cluster,
         external: Option<&str>,
     ) -> Result<(Deployment, [Node; N])> {
@@ -60,20 +60,20 @@ impl Deployment {
     }
 
     /// Takes a base backup, which [`Deployment::check`] restores from now on, and returns its label.
-    pub fn take_backup(&self, primary: &Node) -> Result<String> {
+    pub(crate) fn take_backup(&self, primary: &Node) -> Result<String> {
         wait_archiving(primary)?;
         self.backup.replace(self.archive.backup(primary)?);
         Ok(self.last_backup())
     }
 
     /// The label of the last base backup.
-    pub fn last_backup(&self) -> String {
+    pub(crate) fn last_backup(&self) -> String {
         self.backup.borrow().clone()
     }
 
     /// Checks that the cluster accepts writes, and that all `members` and a default restore have identical data. Of the
     /// acknowledged rows, exactly those in `lost` must be missing. Stop the client first.
-    pub fn check(&self, members: &[&Node], lost: &Rows) -> Result<()> {
+    pub(crate) fn check(&self, members: &[&Node], lost: &Rows) -> Result<()> {
         let primary = self.check_members(members, lost)?;
         self.archive.flush(&primary, TIMEOUT)?;
         wait_until("no WAL is waiting for the archive", TIMEOUT, || {
@@ -89,7 +89,7 @@ impl Deployment {
     }
 
     /// Like [`Deployment::check`], without the restore. Returns the primary.
-    pub fn check_members(&self, members: &[&Node], lost: &Rows) -> Result<Node> {
+    pub(crate) fn check_members(&self, members: &[&Node], lost: &Rows) -> Result<Node> {
         let primary = wait_for("one primary that commits", TIMEOUT, || {
             let primaries: Vec<_> = members.iter().filter(|node| node.is_ok("/primary")).collect();
             let [primary] = primaries[..] else { anyhow::bail!("the primaries are {primaries:?}") };
@@ -121,17 +121,17 @@ fn difference(found: &Rows, expected: &Rows) -> String {
 }
 
 /// Runs `primacy init`. The agent is not started, so the file can still be changed with [`Node::configure`].
-pub fn init(node: &Node, options: &[&str]) -> Result<Output> {
+pub(crate) fn init(node: &Node, options: &[&str]) -> Result<Output> {
     set_up(node, &[&["init"], options].concat())
 }
 
 /// Runs `primacy token` on `member`, and `primacy join` on `node`. The agent is not started.
-pub fn join(node: &Node, member: &Node, options: &[&str]) -> Result<Output> {
+pub(crate) fn join(node: &Node, member: &Node, options: &[&str]) -> Result<Output> {
     set_up(node, &[&["join", &member.host.address(), "--token", &token(member)?], options].concat())
 }
 
 /// Runs `primacy token`.
-pub fn token(member: &Node) -> Result<String> {
+pub(crate) fn token(member: &Node) -> Result<String> {
     wait_for("a token", TIMEOUT, || {
         let output = member.cli(&["token", "-o", "json"])?.checked()?;
         let object: Value = serde_json::from_str(&output[output.find('{').context("no JSON")?..])?;
@@ -140,7 +140,7 @@ pub fn token(member: &Node) -> Result<String> {
 }
 
 /// Runs `primacy WORDS --dir HOME`, and uses the file that it writes.
-pub fn set_up(node: &Node, words: &[&str]) -> Result<Output> {
+pub(crate) fn set_up(node: &Node, words: &[&str]) -> Result<Output> {
     let home = node.home().display().to_string();
     let output = node.try_run(&[&[node.program().as_str()], words, &["--dir", &home]].concat())?;
     if output.success {
@@ -150,7 +150,7 @@ pub fn set_up(node: &Node, words: &[&str]) -> Result<Output> {
 }
 
 /// Runs `etcdctl` against the node's managed etcd member, with the node's certificate.
-pub fn etcdctl(node: &Node, words: &[&str]) -> Result<Output> {
+pub(crate) fn etcdctl(node: &Node, words: &[&str]) -> Result<Output> {
     let endpoint = format!("--endpoints=https://{}:2379", node.host.address());
     let fixed =
         ["etcdctl", &endpoint, "--cacert=tls/ca.crt", "--cert=tls/member.crt", "--key=tls/member.key"];
@@ -158,7 +158,7 @@ pub fn etcdctl(node: &Node, words: &[&str]) -> Result<Output> {
 }
 
 /// Waits until managed etcd has exactly `count` voters.
-pub fn wait_voters(node: &Node, count: usize) -> Result<()> {
+pub(crate) fn wait_voters(node: &Node, count: usize) -> Result<()> {
     wait_until(&format!("etcd has {count} voters"), TIMEOUT, || {
         let list = etcdctl(node, &["member", "list"])?.checked()?;
         let votes = |line: &&str| line.contains(", started,") && line.ends_with("false");
@@ -168,7 +168,7 @@ pub fn wait_voters(node: &Node, count: usize) -> Result<()> {
 }
 
 /// Checks that a command has failed with a message that contains `expected`.
-pub fn refused(output: Output, expected: &str) -> Result<()> {
+pub(crate) fn refused(output: Output, expected: &str) -> Result<()> {
     ensure!(
         !output.success && output.text.contains(expected),
         "expected a refusal with {expected:?}, but the command {}: {}",
@@ -179,12 +179,12 @@ pub fn refused(output: Output, expected: &str) -> Result<()> {
 }
 
 /// Waits until a new primary has archived its history files, which it does before any WAL.
-pub fn wait_archiving(primary: &Node) -> Result<()> {
+pub(crate) fn wait_archiving(primary: &Node) -> Result<()> {
     wait_until("archiving is not suspended", TIMEOUT, || Ok(!primary.sql("SHOW archive_command")?.is_empty()))
 }
 
 /// Runs `sudo primacy WORDS`.
-pub fn as_root(cluster: &Cluster, node: &Node, words: &[&str]) -> Result<Output> {
+pub(crate) fn as_root(cluster: &Cluster, node: &Node, words: &[&str]) -> Result<Output> {
     let namespace = format!("--net={}", cluster.lab().namespace(node.host)?.display());
     let output = Command::new("nsenter")
         .args([namespace, node.program()])

@@ -8,7 +8,7 @@ use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::network::{Action, Peer, Rule};
 
 /// Each host in turn loses etcd's directory, and joins again without an operator.
-pub fn lose_etcd_directory(cluster: &Cluster) -> Result<()> {
+pub(crate) fn lose_etcd_directory(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     // The first host's file names no other member. An agent of the second release has kept no copy of the member list.
@@ -31,7 +31,7 @@ pub fn lose_etcd_directory(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &Rows::new())
 }
 
-pub fn replace(cluster: &Cluster) -> Result<()> {
+pub(crate) fn replace(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     let token = deployment::token(&b)?;
     let try_to_replace = |name: &str| {
@@ -76,7 +76,7 @@ pub fn replace(cluster: &Cluster) -> Result<()> {
 }
 
 /// The host that is replaced is only cut off, and returns.
-pub fn replace_isolated(cluster: &Cluster) -> Result<()> {
+pub(crate) fn replace_isolated(cluster: &Cluster) -> Result<()> {
     let (site, [a, old]) = Deployment::start(cluster)?;
     let [.., new] = cluster.nodes::<3>();
     cluster.lab().set_rules(Rule::isolate(old.host))?;
@@ -93,7 +93,7 @@ pub fn replace_isolated(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &new], &Rows::new())
 }
 
-pub fn remove(cluster: &Cluster) -> Result<()> {
+pub(crate) fn remove(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
     println!("  the wrong member, the wrong host, and a second member that is down");
@@ -140,7 +140,7 @@ pub(super) fn start(cluster: &Cluster) -> Result<(Deployment, [Node; 3])> {
 }
 
 /// Stops all agents, and then their etcd members.
-pub fn stop_with_etcd(nodes: &[&Node]) -> Result<()> {
+pub(crate) fn stop_with_etcd(nodes: &[&Node]) -> Result<()> {
     nodes.iter().try_for_each(|node| node.stop())?;
     nodes.iter().try_for_each(|node| node.cli(&["etcd", "stop"])?.checked().map(drop))
 }

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::cases::harness::{Job, Node, Shell, TIMEOUT, wait_until};
 
 /// The IDs of rows. They are random, so that no two histories have the same row.
-pub type Rows = BTreeSet<String>;
+pub(crate) type Rows = BTreeSet<String>;
 
 /// Defines the shell function `insert COUNT`, which notes new IDs in a file and prints the statement that inserts them.
 const INSERT: &str = r#"insert() {
@@ -22,13 +22,13 @@ const INSERT: &str = r#"insert() {
 }"#;
 
 /// The client, which runs on the client host and connects with TLS and a password.
-pub struct Ledger {
+pub(crate) struct Ledger {
     client: Shell,
 }
 
 impl Ledger {
     /// Creates the table `ledger` and the role `app` on `primary`.
-    pub fn create(client: Shell, primary: &Node) -> Result<Ledger> {
+    pub(crate) fn create(client: Shell, primary: &Node) -> Result<Ledger> {
         primary.sql(
             "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE ledger (id uuid PRIMARY KEY); GRANT ALL ON ledger TO app",
         )?;
@@ -37,7 +37,7 @@ impl Ledger {
     }
 
     /// Commits 20 rows on `node`, and returns them. Fails if the commit is not acknowledged within 30 s.
-    pub fn write(&self, node: &Node) -> Result<Rows> {
+    pub(crate) fn write(&self, node: &Node) -> Result<Rows> {
         let script = format!(
             r#"{INSERT}; rows=$(timeout 30 psql -XAtqw -d "$0" -c "$(insert 20)"); echo "$rows" | tee -a acknowledged"#
         );
@@ -45,7 +45,7 @@ impl Ledger {
     }
 
     /// Commits ten rows per second on whichever of `nodes` is writable, until the job is dropped. Returns after the first.
-    pub fn keep_writing(&self, nodes: &[&Node]) -> Result<Job> {
+    pub(crate) fn keep_writing(&self, nodes: &[&Node]) -> Result<Job> {
         let before = self.acknowledged()?.len();
         let script = format!(
             r#"{INSERT}
@@ -60,17 +60,17 @@ impl Ledger {
     }
 
     /// All rows that have been acknowledged.
-    pub fn acknowledged(&self) -> Result<Rows> {
+    pub(crate) fn acknowledged(&self) -> Result<Rows> {
         Ok(parse(&fs::read_to_string(self.client.home().join("acknowledged"))?))
     }
 
     /// All rows that the client may have sent.
-    pub fn attempted(&self) -> Result<Rows> {
+    pub(crate) fn attempted(&self) -> Result<Rows> {
         Ok(parse(&fs::read_to_string(self.client.home().join("attempted"))?))
     }
 
     /// The acknowledged rows that a server lacks.
-    pub fn missing(&self, server: &Shell) -> Result<Rows> {
+    pub(crate) fn missing(&self, server: &Shell) -> Result<Rows> {
         let acknowledged = self.acknowledged()?;
         ensure!(!acknowledged.is_empty(), "no row has been acknowledged");
         Ok(&acknowledged - &rows(server)?)
@@ -78,7 +78,7 @@ impl Ledger {
 }
 
 /// The rows that a server has.
-pub fn rows(server: &Shell) -> Result<Rows> {
+pub(crate) fn rows(server: &Shell) -> Result<Rows> {
     Ok(parse(&server.sql("TABLE ledger")?))
 }
 

@@ -13,7 +13,7 @@ use crate::network::CLIENT;
 const REBUILD: &[&str] = &["rebuild-store", "--accept-loss"];
 
 /// The operator leaves an agent running, and then rebuilds from the member that is behind.
-pub fn wrong_host(cluster: &Cluster) -> Result<()> {
+pub(super) fn wrong_host(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     wait_replicated(&site, &c)?;
     c.stop()?;
@@ -83,7 +83,7 @@ fn restore(cluster: &Cluster, etcd: impl Sized, backup: &str) -> Result<impl Siz
 }
 
 /// A backup of the current timeline lists a standby that has been down since. It is elected before the primary returns.
-pub fn outdated_standby(cluster: &Cluster) -> Result<()> {
+pub(crate) fn outdated_standby(cluster: &Cluster) -> Result<()> {
     let etcd = serve(cluster)?;
     let (site, [a, b]) = Deployment::start_with_etcd(cluster, Some(&address()))?;
     wait_replicated(&site, &b)?;
@@ -113,7 +113,7 @@ pub fn outdated_standby(cluster: &Cluster) -> Result<()> {
 
 /// An external etcd is restored: first from a backup that names the previous leader, then from a newer one, and then from that one
 /// again while the agents are running.
-pub fn external_backups(cluster: &Cluster) -> Result<()> {
+pub(crate) fn external_backups(cluster: &Cluster) -> Result<()> {
     let etcd = serve(cluster)?;
     let (site, [a, b, c]) = Deployment::start_with_etcd(cluster, Some(&address()))?;
     let members = [&a, &c, &b];

@@ -11,7 +11,7 @@ use crate::network::{Action, Peer, Rule};
 const RECOVER: &[&str] = &["etcd", "recover", "--accept-loss"];
 
 /// The two lost hosts have commits that the survivor lacks, and return after the recovery.
-pub fn hosts_return(cluster: &Cluster) -> Result<()> {
+pub(crate) fn hosts_return(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     wait_replicated(&site, &c)?;
     stop_with_etcd(&[&c])?;
@@ -54,7 +54,7 @@ pub fn hosts_return(cluster: &Cluster) -> Result<()> {
 }
 
 /// The lost hosts boot after the recovery, and reach each other as soon as the recovered host.
-pub fn hosts_boot_before_network(cluster: &Cluster) -> Result<()> {
+pub(crate) fn hosts_boot_before_network(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     wait_replicated(&site, &c)?;
     stop_with_etcd(&[&c, &b, &a])?;
@@ -75,7 +75,7 @@ pub fn hosts_boot_before_network(cluster: &Cluster) -> Result<()> {
 }
 
 /// The operator chooses a member that is behind, twice.
-pub fn wrong_host(cluster: &Cluster) -> Result<()> {
+pub(super) fn wrong_host(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     println!("  only the primary's shutdown checkpoint is left out, so nobody is asked");
     wait_replicated(&site, &b)?;
@@ -103,7 +103,7 @@ pub fn wrong_host(cluster: &Cluster) -> Result<()> {
 }
 
 /// The hosts that were believed lost are only cut off, and keep their quorum.
-pub fn quorum_survives(cluster: &Cluster) -> Result<()> {
+pub(crate) fn quorum_survives(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b])?;
     let pairs = [(&a, &c), (&c, &a), (&b, &c), (&c, &b)];
@@ -183,7 +183,7 @@ pub(super) fn wait_keeping_commits(node: &Node) -> Result<()> {
 }
 
 /// A member is turned into a witness. All three hosts then lose their etcd directories.
-pub fn without_keys(cluster: &Cluster) -> Result<()> {
+pub(crate) fn without_keys(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     c.stop()?;
     c.crash()?;
@@ -204,7 +204,7 @@ pub fn without_keys(cluster: &Cluster) -> Result<()> {
 }
 
 /// "To keep the recovered side", after both sides have committed.
-pub fn keep_recovered(cluster: &Cluster) -> Result<()> {
+pub(crate) fn keep_recovered(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     wait_replicated(&site, &c)?;
     stop_with_etcd(&[&c])?;

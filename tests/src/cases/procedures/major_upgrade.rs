@@ -36,7 +36,7 @@ fn versions() -> Result<[String; 2]> {
 }
 
 /// `adopt` refuses the results of an early and of a late failure, and accepts that of a success with `--retain`.
-pub fn after_failure(cluster: &Cluster) -> Result<()> {
+pub(crate) fn after_failure(cluster: &Cluster) -> Result<()> {
     let [old_bin, new_bin] = versions()?;
     let [a] = cluster.nodes::<1>();
     a.configure(

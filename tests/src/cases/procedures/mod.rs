@@ -22,7 +22,7 @@ pub(super) mod upgrade_postgres;
 
 use super::harness::Case;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     // restore-own-tool.md and backups.md
     Case::full("procedure-point-in-time", backups::point_in_time),
     Case::full("procedure-point-in-time-skipped", backups::point_in_time_skipped),

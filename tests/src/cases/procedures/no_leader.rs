@@ -39,7 +39,7 @@ fn commit_alone(site: &Deployment, primary: &Node, [first, second]: [&Node; 2]) 
 }
 
 /// The primary is believed dead, but keeps running in failsafe mode.
-pub fn forced_failover(cluster: &Cluster) -> Result<()> {
+pub(crate) fn forced_failover(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let mut lost = commit_alone(&site, &a, [&b, &c])?;
     wait_until("no standby is electable", TIMEOUT, || {
@@ -88,7 +88,7 @@ pub fn forced_failover(cluster: &Cluster) -> Result<()> {
 }
 
 /// `list`, `doctor` and `failover` name the cause, and the cluster returns without a failover.
-pub fn harmless_remedies(cluster: &Cluster) -> Result<()> {
+pub(crate) fn harmless_remedies(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let shows = |node: &Node, command: &str, cause: &str| {
         wait_until(&format!("{command} shows {cause:?}"), TIMEOUT, || {
@@ -121,7 +121,7 @@ pub fn harmless_remedies(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Another member has more WAL", which the operator gives up.
-pub fn excluded_member(cluster: &Cluster) -> Result<()> {
+pub(crate) fn excluded_member(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     commit_alone(&site, &a, [&b, &c])?;
     a.crash()?;

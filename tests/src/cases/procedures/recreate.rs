@@ -36,7 +36,7 @@ fn start_other(node: &Node) -> Result<()> {
 }
 
 /// The chosen member lacks commits, and steps are skipped and repeated.
-pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_stale_member(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     wait_until("the standby has all rows", TIMEOUT, || Ok(site.ledger.missing(&c)?.is_empty()))?;
     c.stop()?;
@@ -78,7 +78,7 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
 }
 
 /// The primary has continued after its agent's last heartbeat, which the chosen standby has reached.
-pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
+pub(crate) fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     save_config(&a)?;
     a.cli(&["pause", "--wait"])?.checked()?;
@@ -103,7 +103,7 @@ pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Standby was promoted manually", when its data must be kept.
-pub fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     wait_until("the standby has all rows", TIMEOUT, || Ok(site.ledger.missing(&c)?.is_empty()))?;
     [&c, &b, &a].iter().try_for_each(|node| node.stop())?;
@@ -131,7 +131,7 @@ pub fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Interrupted rewind" on the member that has the last copy of the data. The operator first tries to promote it.
-pub fn after_interrupted_rewind(cluster: &Cluster) -> Result<()> {
+pub(crate) fn after_interrupted_rewind(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     wait_replicated(&site, &b)?;
     b.stop()?;
@@ -171,7 +171,7 @@ pub fn after_interrupted_rewind(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Existing data but no cluster in etcd", first tried on a standby's data.
-pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_existing_data(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     c.stop()?;
     site.ledger.write(&a)?;
@@ -203,7 +203,7 @@ pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
 }
 
 /// The operator skips `adopt`, and starts a member without data beside the one that has it.
-pub fn without_adoption(cluster: &Cluster) -> Result<()> {
+pub(crate) fn without_adoption(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
     a.sql("CREATE TABLE kept AS SELECT 1")?;
     b.stop()?;
@@ -226,7 +226,7 @@ pub fn without_adoption(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Removing a cluster": `remove` refuses until every server is stopped, and a host that is skipped keeps its data.
-pub fn removing(cluster: &Cluster) -> Result<()> {
+pub(super) fn removing(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     a.cli(&["pause", "--wait"])?.checked()?;
     [&c, &b, &a].iter().try_for_each(|node| node.stop())?;

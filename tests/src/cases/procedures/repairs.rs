@@ -14,7 +14,7 @@ use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 const RESET: &str = "rm -f data/postmaster.pid; pg_resetwal -f data";
 
 /// The data directories become writable for the group, as Kubernetes makes them. One server restarts, and the other is rewound.
-pub fn changed_mode(cluster: &Cluster) -> Result<()> {
+pub(crate) fn changed_mode(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
     [&a, &b].iter().try_for_each(|node| node.sh("chmod 2770 data").map(drop))?;
     a.crash()?;
@@ -32,7 +32,7 @@ pub fn changed_mode(cluster: &Cluster) -> Result<()> {
 }
 
 /// "WAL was reset": the last copy has lost its WAL, and the operator runs the command that the agent names.
-pub fn reset_wal(cluster: &Cluster) -> Result<()> {
+pub(crate) fn reset_wal(cluster: &Cluster) -> Result<()> {
     let [a] = cluster.start()?;
     println!("  the only member leads again by itself");
     a.stop()?;
@@ -75,7 +75,7 @@ pub fn reset_wal(cluster: &Cluster) -> Result<()> {
 }
 
 /// The data directory and the run directory are lost, and `waldir` is on another volume.
-pub fn lost_data_volume(cluster: &Cluster) -> Result<()> {
+pub(crate) fn lost_data_volume(cluster: &Cluster) -> Result<()> {
     let [_, b] = cluster.nodes();
     b.configure(json!({"postgresql": {"basebackup": [{"waldir": b.home().join("wal")}]}}));
     cluster.start::<2>()?;
@@ -95,7 +95,7 @@ pub fn lost_data_volume(cluster: &Cluster) -> Result<()> {
 }
 
 /// Root demotes a site whose etcd is down, and recovers one that has lost etcd's directory.
-pub fn emergency_as_root(cluster: &Cluster) -> Result<()> {
+pub(crate) fn emergency_as_root(cluster: &Cluster) -> Result<()> {
     let (site, [a]) = Deployment::start(cluster)?;
     stop_with_etcd(&[&a])?;
     as_root(cluster, &a, &["demote-cluster", "--restore-command", "false", "--accept-loss"])?.checked()?;

@@ -28,7 +28,7 @@ fn revert(site: &Deployment, primary: &Node, node: &Node) -> Result<()> {
     node.sh(REVERT).map(drop)
 }
 
-pub fn primary(cluster: &Cluster) -> Result<()> {
+pub(super) fn primary(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     revert(&site, &a, &a)?;
     wait_status(&a, "needs_operator", "older copy")?;
@@ -36,7 +36,7 @@ pub fn primary(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &Rows::new())
 }
 
-pub fn standby(cluster: &Cluster) -> Result<()> {
+pub(super) fn standby(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     revert(&site, &a, &b)?;
     wait_status(&b, "needs_operator", "older copy")?;
@@ -49,7 +49,7 @@ pub fn standby(cluster: &Cluster) -> Result<()> {
 }
 
 /// The primary's agent is stopped from before the snapshot until after the revert, so only the standby can tell.
-pub fn unnoticed(cluster: &Cluster) -> Result<()> {
+pub(super) fn unnoticed(cluster: &Cluster) -> Result<()> {
     let (site, [a, b]) = Deployment::start(cluster)?;
     a.cli(&["pause", "--wait"])?.checked()?;
     a.stop()?;
@@ -70,7 +70,7 @@ pub fn unnoticed(cluster: &Cluster) -> Result<()> {
 }
 
 /// As before, but the snapshot is from the standby's current segment. It streams, overwrites WAL that it has replayed, and crashes.
-pub fn same_segment(cluster: &Cluster) -> Result<()> {
+pub(crate) fn same_segment(cluster: &Cluster) -> Result<()> {
     let (site, [a, b]) = Deployment::start(cluster)?;
     a.cli(&["pause", "--wait"])?.checked()?;
     a.stop()?;

@@ -129,7 +129,7 @@ fn share_credentials(east: &[Node], west: &Node) -> Result<()> {
 }
 
 /// A host joins the standby site, first without the file that has both CAs. It then becomes the standby leader.
-pub fn join_standby_site(cluster: &Cluster) -> Result<()> {
+pub(crate) fn join_standby_site(cluster: &Cluster) -> Result<()> {
     let (site, east) = Deployment::start::<1>(cluster)?;
     let [_, west, new] = cluster.nodes();
     cli(&east[0], &["edit-config", "--force", "-s", &format!("postgresql.pg_hba={}", json!(HBA))])?;
@@ -159,7 +159,7 @@ pub fn join_standby_site(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Switching sites", there and back, with steps out of order, repeated, and on the wrong site.
-pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
+pub(crate) fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
     let sites = Sites::start(cluster, archives)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     let client = sites.deployment.ledger.keep_writing(&[a, b, west])?;
@@ -198,7 +198,7 @@ pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
 }
 
 /// "After the loss of a site", when west lacks the last commits. East is demoted while it is stopped, together with its etcd.
-pub fn loss(cluster: &Cluster, archives: bool) -> Result<()> {
+pub(crate) fn loss(cluster: &Cluster, archives: bool) -> Result<()> {
     let sites = Sites::start(cluster, archives)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     west.stop()?;
@@ -230,7 +230,7 @@ pub fn loss(cluster: &Cluster, archives: bool) -> Result<()> {
 }
 
 /// "Switching sites" goes wrong, and the operator tries to go back while east lacks the commits of west.
-pub fn hasty_failback(cluster: &Cluster) -> Result<()> {
+pub(crate) fn hasty_failback(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, false)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     println!("  the upstream was stopped instead of demoted");
@@ -254,7 +254,7 @@ pub fn hasty_failback(cluster: &Cluster) -> Result<()> {
 }
 
 /// East is lost with WAL that it has sent but not archived, and west has recycled that.
-pub fn archive_gap(cluster: &Cluster) -> Result<()> {
+pub(crate) fn archive_gap(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     sites.deployment.archive.flush(a, TIMEOUT)?;
@@ -276,7 +276,7 @@ pub fn archive_gap(cluster: &Cluster) -> Result<()> {
 }
 
 /// East boots after the promotion of west, without a demotion. If it `learns_late`, its archive is unreadable at first.
-pub fn boots(cluster: &Cluster, learns_late: bool) -> Result<()> {
+pub(crate) fn boots(cluster: &Cluster, learns_late: bool) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west, archive) = (&sites.east, &sites.west, &sites.deployment.archive);
     let set_restore = |command: &str| {
@@ -321,7 +321,7 @@ pub fn boots(cluster: &Cluster, learns_late: bool) -> Result<()> {
 }
 
 /// East keeps running beside the promoted site. It then changes its primary twice and accepts commits.
-pub fn late_demotion(cluster: &Cluster) -> Result<()> {
+pub(crate) fn late_demotion(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     let said = cli(west, &["promote-cluster", "--accept-loss"])?;
@@ -357,7 +357,7 @@ pub fn late_demotion(cluster: &Cluster) -> Result<()> {
 }
 
 /// A released agent switches the sites. They are then upgraded, and switch back.
-pub fn upgrade(cluster: &Cluster) -> Result<()> {
+pub(crate) fn upgrade(cluster: &Cluster) -> Result<()> {
     let old = released::BASELINE.agent()?;
     cluster.nodes::<3>().iter().try_for_each(|node| node.install_agent(&old))?;
     let sites = Sites::start(cluster, true)?;
@@ -375,7 +375,7 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
 }
 
 /// After "Switching sites", east's two hosts recover etcd from a snapshot that is older than the demotion.
-pub fn old_snapshot(cluster: &Cluster) -> Result<()> {
+pub(crate) fn old_snapshot(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, false)?;
     let ([a, b], west) = (&sites.east, &sites.west);
     cli(a, &["etcd", "snapshot", "before.db"])?;
@@ -392,7 +392,7 @@ pub fn old_snapshot(cluster: &Cluster) -> Result<()> {
 }
 
 /// East goes back in time and is then lost. West has diverged, but must still restart and be promoted.
-pub fn upstream_restored(cluster: &Cluster) -> Result<()> {
+pub(crate) fn upstream_restored(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west, site) = (&sites.east, &sites.west, &sites.deployment);
     prepare_recovery(site, a)?;
@@ -419,7 +419,7 @@ pub fn upstream_restored(cluster: &Cluster) -> Result<()> {
 }
 
 /// "Switching sites" if they share only an archive, with the promotion tried too early and the demotion repeated.
-pub fn switch_through_archive(cluster: &Cluster) -> Result<()> {
+pub(crate) fn switch_through_archive(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let (a, west, command) = (&sites.east[0], &sites.west, sites.deployment.archive.restore_command());
     let upstream = format!("standby_cluster.restore_command={command}");

@@ -12,7 +12,7 @@ const SLOT_RECORD: &str = "SELECT setting FROM pg_db_role_setting, unnest(setcon
 
 /// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
 /// changes in a mixed cluster, and a downgrade.
-pub fn from_release(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_release(cluster: &Cluster) -> Result<()> {
     let old = released::BASELINE.agent()?;
     let [_, _, c] = cluster.nodes();
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;

@@ -12,7 +12,7 @@ use super::member::{Member, assert_refused, members};
 use crate::cases::harness::{Cluster, Output, TIMEOUT, wait_until};
 use crate::system::postgres;
 
-pub fn init_refusals(cluster: &Cluster) -> Result<()> {
+pub(crate) fn init_refusals(cluster: &Cluster) -> Result<()> {
     let [member] = members(cluster);
     let init = |options: &[&str]| member.set_up(&[], &[&["init"], options].concat());
     for (options, expected) in [
@@ -47,7 +47,7 @@ pub fn init_refusals(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub fn join_refusals(cluster: &Cluster) -> Result<()> {
+pub(crate) fn join_refusals(cluster: &Cluster) -> Result<()> {
     let [mut first, mut witness, mut host] = members(cluster);
     let token = first.init(&[])?;
     first.start("/primary")?;
@@ -107,7 +107,7 @@ fn kill_at(member: &Member, words: &[&str], calls: &str, file: &str) -> Result<(
     Ok(())
 }
 
-pub fn interrupted(cluster: &Cluster) -> Result<()> {
+pub(super) fn interrupted(cluster: &Cluster) -> Result<()> {
     const CREATE: &str = "mkdir|rename|link";
     const COMMON: [&str; 8] =
         ["", "data", "unfinished", "tls", "tls/ca.key", "tls/ca.crt", "tls/member.key", "tls/member.crt"];
@@ -135,7 +135,7 @@ pub fn interrupted(cluster: &Cluster) -> Result<()> {
     second.start("/replica")
 }
 
-pub fn as_root(cluster: &Cluster) -> Result<()> {
+pub(super) fn as_root(cluster: &Cluster) -> Result<()> {
     let [member] = members(cluster);
     let (home, namespace) = (member.node.home(), cluster.lab().namespace(member.node.host)?);
     let postgres = fs::metadata(&home)?;

@@ -12,7 +12,7 @@ use crate::network::CLIENT;
 
 const QUORUM_WITH_TLS: &str = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl AND sync_state = 'quorum'";
 
-pub fn init_join_replace(cluster: &Cluster) -> Result<()> {
+pub(crate) fn init_join_replace(cluster: &Cluster) -> Result<()> {
     let [mut first, mut second, mut third] = members(cluster);
     let token = first.init(&[])?;
     first.edit("\nprimacy:\n", "\nprimacy:\n  health_age: 17s\n")?;
@@ -69,7 +69,7 @@ fn check_defaults(primary: &Member, client: &Member) -> Result<()> {
     Ok(())
 }
 
-pub fn external_etcd(cluster: &Cluster) -> Result<()> {
+pub(crate) fn external_etcd(cluster: &Cluster) -> Result<()> {
     let [mut first, mut second, third] = members(cluster);
     let etcd = format!("{}:2379", CLIENT.address());
     let token = first.init(&["--etcd", &etcd])?;
@@ -83,7 +83,7 @@ pub fn external_etcd(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub fn renewal(cluster: &Cluster) -> Result<()> {
+pub(super) fn renewal(cluster: &Cluster) -> Result<()> {
     const VALIDITY: Duration = Duration::from_secs(12);
     let [mut first, mut second, mut witness] = members(cluster);
     let token = first.init(&[])?;
@@ -120,7 +120,7 @@ pub fn renewal(cluster: &Cluster) -> Result<()> {
 }
 
 /// Replaces the CA's files while all agents are stopped, and follows "Removing a member" in the manual.
-pub fn replace_ca(cluster: &Cluster) -> Result<()> {
+pub(crate) fn replace_ca(cluster: &Cluster) -> Result<()> {
     let [mut first, mut second, other] = members(cluster);
     let token = first.init(&[])?;
     first.start("/primary")?;
@@ -153,7 +153,7 @@ pub fn replace_ca(cluster: &Cluster) -> Result<()> {
 }
 
 /// The members of a cluster with managed etcd are renamed as the manual describes, first the only one.
-pub fn rename(cluster: &Cluster) -> Result<()> {
+pub(super) fn rename(cluster: &Cluster) -> Result<()> {
     let [mut first, mut second, mut third] = members(cluster);
     let token = first.init(&["--name", "old1"])?;
     first.start("/primary")?;

@@ -8,60 +8,60 @@ use serde_json::Value;
 
 use crate::cases::harness::{Cluster, Job, Node, Output, TIMEOUT, wait_for, wait_until};
 
-pub struct Member {
+pub(super) struct Member {
     pub node: Node,
     pub dir: PathBuf,
     agent: Option<Job>,
 }
 
 /// One member for each host. The directory's name needs quoting in YAML, in libpq and in `postgresql.conf`.
-pub fn members<const N: usize>(cluster: &Cluster) -> [Member; N] {
+pub(super) fn members<const N: usize>(cluster: &Cluster) -> [Member; N] {
     cluster.nodes::<N>().map(|node| Member { dir: node.home().join("it's #1"), node, agent: None })
 }
 
 /// Checks that a command has failed with a message that contains `expected`.
-pub fn assert_refused(output: Output, expected: &str) {
+pub(crate) fn assert_refused(output: Output, expected: &str) {
     assert!(!output.success && output.text.contains(expected), "expected {expected:?}: {}", output.text);
 }
 
 /// The JSON object after the notes in a command's output.
-pub fn json(output: Output) -> Result<Value> {
+pub(super) fn json(output: Output) -> Result<Value> {
     let text = output.checked()?;
     Ok(serde_json::from_str(&text[text.find("{\n").with_context(|| format!("no JSON in: {text}"))?..])?)
 }
 
 impl Member {
-    pub fn path(&self, name: &str) -> String {
+    pub(super) fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()
     }
 
-    pub fn address(&self) -> String {
+    pub(super) fn address(&self) -> String {
         self.node.host.address().to_string()
     }
 
     /// Runs `PREFIX primacy WORDS --dir DIR`.
-    pub fn set_up(&self, prefix: &[&str], words: &[&str]) -> Result<Output> {
+    pub(super) fn set_up(&self, prefix: &[&str], words: &[&str]) -> Result<Output> {
         let dir = self.dir.display().to_string();
         self.node.try_run(&[prefix, &[&self.node.program()], words, &["--dir", &dir]].concat())
     }
 
     /// Runs `init`, and returns the token. PostgreSQL is not sized, because the hosts share the machine's memory.
-    pub fn init(&self, options: &[&str]) -> Result<String> {
+    pub(super) fn init(&self, options: &[&str]) -> Result<String> {
         let output = json(self.set_up(&[], &[&["init", "--no-sizing", "-o", "json"], options].concat())?)?;
         Ok(output["token"].as_str().context("no token")?.to_owned())
     }
 
-    pub fn join(&self, through: &Member, token: &str, options: &[&str]) -> Result<Output> {
+    pub(super) fn join(&self, through: &Member, token: &str, options: &[&str]) -> Result<Output> {
         self.set_up(&[], &[&["join", &through.address(), "--token", token], options].concat())
     }
 
     /// Runs `primacy WORDS -c FILE`.
-    pub fn cli(&self, words: &[&str]) -> Result<Output> {
+    pub(super) fn cli(&self, words: &[&str]) -> Result<Output> {
         self.node
             .try_run(&[&[self.node.program().as_str()], words, &["-c", &self.path("primacy.yml")]].concat())
     }
 
-    pub fn token(&self, options: &[&str]) -> Result<String> {
+    pub(super) fn token(&self, options: &[&str]) -> Result<String> {
         wait_for("a token", TIMEOUT, || {
             let output = json(self.cli(&[&["token", "-o", "json"], options].concat())?)?;
             Ok(output["token"].as_str().map(str::to_owned))
@@ -69,25 +69,25 @@ impl Member {
     }
 
     /// Replaces `old` in the configuration file.
-    pub fn edit(&self, old: &str, new: &str) -> Result<()> {
+    pub(super) fn edit(&self, old: &str, new: &str) -> Result<()> {
         let text = fs::read_to_string(self.path("primacy.yml"))?;
         ensure!(text.contains(old), "no {old:?} in the configuration");
         Ok(fs::write(self.path("primacy.yml"), text.replacen(old, new, 1))?)
     }
 
     /// Starts the agent, and waits until the health check `path` succeeds.
-    pub fn start(&mut self, path: &str) -> Result<()> {
+    pub(super) fn start(&mut self, path: &str) -> Result<()> {
         self.agent = Some(self.node.spawn(&[&self.node.program(), "agent", &self.path("primacy.yml")])?);
         self.wait_ok(path)
     }
 
-    pub fn wait_ok(&self, path: &str) -> Result<()> {
+    pub(crate) fn wait_ok(&self, path: &str) -> Result<()> {
         let passes = || Ok(self.curl(&[], path)? == "200");
         wait_until(&format!("{path} on {:?}", self.node), TIMEOUT, passes).with_context(|| self.log())
     }
 
     /// The status code of a REST request that verifies the server's certificate.
-    pub fn curl(&self, options: &[&str], path: &str) -> Result<String> {
+    pub(super) fn curl(&self, options: &[&str], path: &str) -> Result<String> {
         let (ca, url) = (self.path("tls/ca.crt"), format!("https://{}:8008{path}", self.address()));
         let fixed =
             ["curl", "-sS", "-m5", "--noproxy", "*", "-o/dev/null", "-w%{http_code}", "--cacert", &ca, &url];
@@ -95,12 +95,12 @@ impl Member {
     }
 
     /// Runs SQL on the primary.
-    pub fn sql(&self, statement: &str) -> Result<String> {
+    pub(super) fn sql(&self, statement: &str) -> Result<String> {
         let config = self.path("primacy.yml");
         self.node.run(&[&self.node.program(), "query", "-c", &config, "--command", statement, "--", "-Atq"])
     }
 
-    pub fn wait_sql(&self, query: &str, expected: &str) -> Result<()> {
+    pub(crate) fn wait_sql(&self, query: &str, expected: &str) -> Result<()> {
         wait_until(query, TIMEOUT, || {
             let result = self.sql(query)?;
             ensure!(result == expected, "it returns {result:?}");
@@ -109,7 +109,7 @@ impl Member {
     }
 
     /// Runs `etcdctl` against this host's etcd, with or without the member's certificate.
-    pub fn etcdctl(&self, has_certificate: bool, words: &[&str]) -> Result<Output> {
+    pub(super) fn etcdctl(&self, has_certificate: bool, words: &[&str]) -> Result<Output> {
         let mut options = vec![format!("--endpoints=https://{}:2379", self.address())];
         options.push(format!("--cacert={}", self.path("tls/ca.crt")));
         if has_certificate {
@@ -121,7 +121,7 @@ impl Member {
     }
 
     /// Waits until etcd has exactly `count` members, and all of them vote.
-    pub fn wait_voters(&self, count: usize) -> Result<()> {
+    pub(crate) fn wait_voters(&self, count: usize) -> Result<()> {
         wait_until("the etcd members vote", TIMEOUT, || {
             let list = self.etcdctl(true, &["member", "list"])?.checked()?;
             let votes = |line: &str| line.contains(", started,") && line.ends_with("false");
@@ -130,19 +130,19 @@ impl Member {
         })
     }
 
-    pub fn log(&self) -> String {
+    pub(super) fn log(&self) -> String {
         self.agent.as_ref().map(Job::text).unwrap_or_default()
     }
 
     /// Stops the agent with SIGTERM, and then etcd.
-    pub fn stop(&mut self) -> Result<()> {
+    pub(super) fn stop(&mut self) -> Result<()> {
         self.node.sh("for p in /proc/[0-9]*; do grep -qzx agent $p/cmdline && kill ${p#/proc/}; done; :")?;
         self.agent.take().context("the agent is not running")?.wait(TIMEOUT)?.checked()?;
         self.cli(&["etcd", "stop"])?.checked().map(drop)
     }
 
     /// Kills all processes of the host.
-    pub fn crash(&mut self) -> Result<()> {
+    pub(super) fn crash(&mut self) -> Result<()> {
         self.node.crash()?;
         self.agent = None;
         Ok(())

@@ -9,7 +9,7 @@ mod sizing;
 
 use super::harness::Case;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::full("init-join-replace", lifecycle::init_join_replace),
     Case::quick("init-external-etcd", lifecycle::external_etcd),
     Case::full("certificate-renewal", lifecycle::renewal),

@@ -34,7 +34,7 @@ fn stop(node: &Shell, job: Job, signal: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn failover_and_cleanup(cluster: &Cluster) -> Result<()> {
+pub(crate) fn failover_and_cleanup(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
     let mut job = start(&node, &node.program(), &[])?;
     wait_text(&mut job, "tail -f")?;
@@ -61,7 +61,7 @@ pub fn failover_and_cleanup(cluster: &Cluster) -> Result<()> {
 }
 
 /// The browser runs on the client's host, so the playground does too.
-pub fn dashboard(cluster: &Cluster) -> Result<()> {
+pub(super) fn dashboard(cluster: &Cluster) -> Result<()> {
     let [member] = cluster.nodes();
     let node = cluster.client();
     let mut job = start(&node, &member.program(), &[])?;
@@ -77,7 +77,7 @@ pub fn dashboard(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub fn aborted(cluster: &Cluster) -> Result<()> {
+pub(super) fn aborted(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
     for (signal, after) in [("TERM", "db1/tls"), ("HUP", "db2/tls")] {
         let mut job = start(&node, &node.program(), &[])?;

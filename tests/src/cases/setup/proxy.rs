@@ -45,7 +45,7 @@ impl ApplicationHost {
     }
 }
 
-pub fn strings_and_refusals(cluster: &Cluster) -> Result<()> {
+pub(crate) fn strings_and_refusals(cluster: &Cluster) -> Result<()> {
     let [mut a, other] = members(cluster);
     let (host, printed) = ApplicationHost::with_cluster(cluster, &mut a)?;
     ensure!(printed.contains("primacy dsn --for libpq -c "), "{printed}");
@@ -83,7 +83,7 @@ pub fn strings_and_refusals(cluster: &Cluster) -> Result<()> {
 }
 
 /// The proxy's file names only the first member, which is down when the proxy restarts.
-pub fn follows_members_and_ca(cluster: &Cluster) -> Result<()> {
+pub(crate) fn follows_members_and_ca(cluster: &Cluster) -> Result<()> {
     let [mut a, mut b, mut c] = members(cluster);
     let (host, printed) = ApplicationHost::with_cluster(cluster, &mut a)?;
     let strings = json(host.set_up(&printed, CONFIG, &["-o", "json"])?)?;

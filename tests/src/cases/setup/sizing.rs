@@ -10,7 +10,7 @@ use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 use crate::system::command::capture;
 
 /// Each host gets its own sizes, and the dynamic configuration overrides them.
-pub fn for_each_host(cluster: &Cluster) -> Result<()> {
+pub(crate) fn for_each_host(cluster: &Cluster) -> Result<()> {
     let [mut large, mut small, mut plain] = members(cluster);
     pretend_memory(&large, 1_024)?;
     pretend_memory(&small, 256)?;
@@ -43,7 +43,7 @@ pub fn for_each_host(cluster: &Cluster) -> Result<()> {
 }
 
 /// A cluster without sizes, as those of earlier releases are, gets none through a new member.
-pub fn turned_off(cluster: &Cluster) -> Result<()> {
+pub(super) fn turned_off(cluster: &Cluster) -> Result<()> {
     let [mut first, second] = members(cluster);
     first.set_up(&[], &["init", "--no-sizing"])?.checked()?;
     first.start("/primary")?;

@@ -35,7 +35,7 @@ struct Mark {
 }
 
 /// The clients, which reach every site.
-pub struct Load {
+pub(super) struct Load {
     client: Shell,
     members: Vec<String>,
     /// The time of the last commit of the previous period.
@@ -44,7 +44,7 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(client: Shell, members: &[Node], primary: &Node) -> Result<Load> {
+    pub(super) fn start(client: Shell, members: &[Node], primary: &Node) -> Result<Load> {
         primary.sql(SCHEMA)?;
         let addresses: Vec<String> = members.iter().map(|node| node.host.address()).collect();
         let all = format!("host={} target_session_attrs=read-write {OPTIONS}", addresses.join(","));
@@ -81,7 +81,7 @@ impl Load {
 
     /// Waits until `primary` commits, and returns the longest time between two commits since the previous call, in seconds.
     /// Fails if it lacks an acknowledged row, or if two members have acknowledged commits in turn.
-    pub fn end_period(&mut self, primary: &Node) -> Result<f64> {
+    pub(crate) fn end_period(&mut self, primary: &Node) -> Result<f64> {
         let called = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs_f64();
         wait_until("the client commits", TIMEOUT, || {
             Ok(self.marks().last().is_some_and(|last| last.member == primary.name() && last.at > called))

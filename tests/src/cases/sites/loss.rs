@@ -25,7 +25,7 @@ enum Fault {
     SiteIsolated(&'static str),
 }
 
-pub fn every_site(cluster: &Cluster, third: Third, round_trip_ms: u64) -> Result<()> {
+pub(crate) fn every_site(cluster: &Cluster, third: Third, round_trip_ms: u64) -> Result<()> {
     let layout = Layout::start(cluster, third, round_trip_ms, 5)?;
     let mut load = Load::start(cluster.client(), layout.members(), &layout.wait_whole()?)?;
     let sites = ["west", "north", "east"]

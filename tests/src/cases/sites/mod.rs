@@ -11,7 +11,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_for, wait_until};
 use super::procedures::deployment;
 use crate::network::{Action, Peer, Rule, SPARES};
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("sites-setup", operation::from_setup_to_site_loss).with_spares(),
     Case::full("sites-operation", operation::modes_and_planned_changes).with_spares(),
     Case::full("sites-loss-three-2ms", |cluster| loss::every_site(cluster, Third::Database, 2)).with_spares(),

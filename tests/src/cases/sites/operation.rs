@@ -49,7 +49,7 @@ fn edit_config(node: &Node, setting: &str) -> Result<()> {
     node.cli(&["edit-config", "--force", "--set", setting])?.checked().map(drop)
 }
 
-pub fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
+pub(crate) fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
     let layout = Layout::start(cluster, Third::Witness, 0, 2)?;
     let [east1, east2, west1, west2, witness] = &layout.hosts[..] else {
         unreachable!("a layout has five hosts")
@@ -78,7 +78,7 @@ pub fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
     wait_metric(&successor, " 0")
 }
 
-pub fn modes_and_planned_changes(cluster: &Cluster) -> Result<()> {
+pub(crate) fn modes_and_planned_changes(cluster: &Cluster) -> Result<()> {
     let layout = Layout::start(cluster, Third::Database, 0, 1)?;
     let [east1, east2, west1, west2, north] = &layout.hosts[..] else {
         unreachable!("a layout has five hosts")

@@ -33,7 +33,7 @@ fn wait_verified(node: &Node) -> Result<()> {
 }
 
 /// A key and a directory of root, and a FIFO stay through a rewind, `reinit` and a replica method.
-pub fn survive(cluster: &Cluster) -> Result<()> {
+pub(super) fn survive(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
     for node in [&a, &b] {
         create_certificate(node)?;
@@ -82,7 +82,7 @@ pub fn survive(cluster: &Cluster) -> Result<()> {
 }
 
 /// The data directory of a running primary is emptied. The member returns with its own key, and its old WAL is kept.
-pub fn emptied(cluster: &Cluster) -> Result<()> {
+pub(super) fn emptied(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes::<2>() {
         let wal = json!([{"waldir": node.home().join("wal")}]);
         node.configure(json!({"bootstrap": {"initdb": wal}, "postgresql": {"basebackup": wal}}));

@@ -14,7 +14,7 @@ use crate::network::Rule;
 
 impl Life<'_> {
     /// Runs `command`, and returns once it has ended and the fault has been repaired.
-    pub fn attempt(&self, step: &Step, command: &Command) -> Result<Ended> {
+    pub(super) fn attempt(&self, step: &Step, command: &Command) -> Result<Ended> {
         let mut interrupt_ms = None;
         let mut second = None;
         let mut command = command.clone();
@@ -42,7 +42,7 @@ impl Life<'_> {
 
     /// Makes the mistake of running a `command` again that has succeeded. The checks after the step show any
     /// harm.
-    pub fn repeat(&self, step: &Step, command: &Command) -> Result<()> {
+    pub(super) fn repeat(&self, step: &Step, command: &Command) -> Result<()> {
         if step.mistake == Some(Mistake::Repetition) {
             self.transcript.count(&Mistake::Repetition);
             command.run(self.transcript)?;
@@ -68,7 +68,7 @@ impl Life<'_> {
     }
 
     /// Waits for the time of the `fault`, injects it, and repairs it.
-    pub fn inject(&self, fault: Option<Fault>) -> Result<()> {
+    pub(super) fn inject(&self, fault: Option<Fault>) -> Result<()> {
         let Some(fault) = fault else { return Ok(()) };
         sleep(Duration::from_millis(fault.after_ms));
         let last = |what: &str| {

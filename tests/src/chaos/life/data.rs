@@ -20,14 +20,14 @@ const PUBLISHER: &str = "port=5433 dbname=postgres";
 
 /// What an operation may have ended.
 #[derive(Clone, Copy)]
-pub struct EndedStreams {
+pub(super) struct EndedStreams {
     pub slots: bool,
     pub subscriptions: bool,
 }
 
 impl Life<'_> {
     /// Creates the data on the new primary.
-    pub fn create_data(&self, primary: &Node) -> Result<()> {
+    pub(crate) fn create_data(&self, primary: &Node) -> Result<()> {
         let data = self.plan.data;
         self.transcript.comment(&format!("the data is created: {data:?}"));
         primary.sql("CREATE EXTENSION amcheck")?;
@@ -62,7 +62,7 @@ impl Life<'_> {
     }
 
     /// Checks the tables that never change, and runs `pg_amcheck`, on a `server` or on the copy at its `socket`.
-    pub fn check_data(&self, server: &Shell, socket: Option<&str>) -> Result<()> {
+    pub(super) fn check_data(&self, server: &Shell, socket: Option<&str>) -> Result<()> {
         let host = socket.map(|socket| format!("host='{socket}'")).unwrap_or_default();
         let count = "SELECT count(*) FILTER (WHERE note = md5(id::text)), count(*), max(id) FROM orders";
         let found = server.sql_in(&format!("{host} dbname=postgres"), &[count])?;
@@ -86,7 +86,7 @@ impl Life<'_> {
 
     /// Uses the unlogged table, and checks that the subscription has missed nothing. If the manual says that
     /// the last operation ends the subscription or the slot, it creates them again.
-    pub fn check_streams(&self, primary: &Node, ended: EndedStreams) -> Result<()> {
+    pub(crate) fn check_streams(&self, primary: &Node, ended: EndedStreams) -> Result<()> {
         let data = self.plan.data;
         if data.unlogged_table {
             Oracle::Rows.judge(primary.sql("INSERT INTO scratch VALUES (0)"))?;
@@ -116,7 +116,7 @@ impl Life<'_> {
     }
 
     /// Has the publisher commit a row, if there is one.
-    pub fn publish_row(&self) -> Result<()> {
+    pub(crate) fn publish_row(&self) -> Result<()> {
         if self.plan.data.subscription {
             self.cluster.client().sql_in(PUBLISHER, &["INSERT INTO feed SELECT count(*) FROM feed"])?;
         }

@@ -12,14 +12,14 @@ use crate::lab::shell::retry;
 
 /// One value that an operation must change.
 #[derive(PartialEq)]
-pub struct Mark {
+pub(super) struct Mark {
     name: String,
     value: String,
 }
 
 impl Life<'_> {
     /// The present values of all that `operation` must change.
-    pub fn marks(&self, operation: Operation) -> Result<Vec<Mark>> {
+    pub(super) fn marks(&self, operation: Operation) -> Result<Vec<Mark>> {
         let mut marks = Vec::new();
         if operation == Operation::Backup {
             let value = format!("{:?}", self.backups()?);
@@ -40,7 +40,7 @@ impl Life<'_> {
     }
 
     /// Checks that `operation`, whose command has succeeded, has changed each of the marks from `before`.
-    pub fn check_changed(&self, operation: Operation, before: &[Mark]) -> Result<()> {
+    pub(crate) fn check_changed(&self, operation: Operation, before: &[Mark]) -> Result<()> {
         self.await_service()?;
         for mark in self.marks(operation)? {
             if before.contains(&mark) {
@@ -52,14 +52,14 @@ impl Life<'_> {
     }
 
     /// The manifests of the complete backups in all stanzas.
-    pub fn backups(&self) -> Result<BTreeSet<String>> {
+    pub(super) fn backups(&self) -> Result<BTreeSet<String>> {
         let script = format!("cd '{}/backup'; ls -d */2*/backup.manifest || :", self.repository.location);
         let listing = self.cluster.client().sh(&script)?;
         Ok(listing.lines().filter(|line| line.ends_with("/backup.manifest")).map(str::to_owned).collect())
     }
 
     /// Waits until the cluster has taken a backup by itself, which is none of those from `before`.
-    pub fn await_backup(&self, before: &BTreeSet<String>) -> Result<()> {
+    pub(super) fn await_backup(&self, before: &BTreeSet<String>) -> Result<()> {
         let stanza = format!("{}/", self.stanza()?);
         retry("the cluster takes a backup of its new data", 2 * PATIENCE, || {
             let backups = self.backups()?;

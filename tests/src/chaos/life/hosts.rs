@@ -26,7 +26,7 @@ const EXIT_CODE: &str = "exit code ";
 
 /// The operator's commands, and comments on all else that has happened. Each line is also printed at once.
 #[derive(Default)]
-pub struct Transcript {
+pub(super) struct Transcript {
     lines: RefCell<Vec<String>>,
     /// The name of each operation, fault and mistake that has really happened.
     kinds: RefCell<Vec<String>>,
@@ -34,15 +34,15 @@ pub struct Transcript {
 
 impl Transcript {
     /// Counts an operation, a fault or a mistake.
-    pub fn count(&self, kind: &impl Serialize) {
+    pub(super) fn count(&self, kind: &impl Serialize) {
         self.kinds.borrow_mut().push(plan::name(kind));
     }
 
-    pub fn kinds(&self) -> Vec<String> {
+    pub(super) fn kinds(&self) -> Vec<String> {
         self.kinds.borrow().clone()
     }
 
-    pub fn comment(&self, text: &str) {
+    pub(super) fn comment(&self, text: &str) {
         for line in text.lines() {
             self.add(format!("# {line}"));
         }
@@ -53,19 +53,19 @@ impl Transcript {
         self.lines.borrow_mut().push(line);
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         self.lines.borrow().join("\n")
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(super) enum Role {
     Unused,
     Member,
     Witness,
 }
 
-pub struct Machine {
+pub(super) struct Machine {
     pub node: Node,
     pub traits: Traits,
     pub role: Role,
@@ -74,12 +74,12 @@ pub struct Machine {
 }
 
 /// The directory that is private to each host.
-pub fn tablespace_dir(cluster: &Cluster) -> PathBuf {
+pub(crate) fn tablespace_dir(cluster: &Cluster) -> PathBuf {
     paths::lab_dir(&cluster.lab().name).join("tablespaces")
 }
 
 impl Machine {
-    pub fn new(cluster: &Cluster, node: Node, traits: Traits) -> Result<Machine> {
+    pub(super) fn new(cluster: &Cluster, node: Node, traits: Traits) -> Result<Machine> {
         let tablespaces = tablespace_dir(cluster);
         fs::create_dir_all(&tablespaces)?;
         // The hosts share /etc/localtime. In POSIX's notation, a zone east of UTC has a negative offset.
@@ -95,7 +95,7 @@ impl Machine {
     }
 
     /// Mounts its file systems, as a boot does.
-    pub fn mount(&self) -> Result<()> {
+    pub(super) fn mount(&self) -> Result<()> {
         mount_private(&self.node, &self.tablespaces)?;
         if self.traits.has_volume {
             mount_ext4(&self.node, &self.node.home().join("volume"), VOLUME_MEGABYTES)?;
@@ -104,7 +104,7 @@ impl Machine {
     }
 
     /// Deletes all files of the member, and prepares the host as the manual requires for a new one.
-    pub fn erase(&self) -> Result<()> {
+    pub(super) fn erase(&self) -> Result<()> {
         self.node.sh("rm -rf data data.* etcd tls primacy.yml volume/pg*")?;
         let tablespaces = self.tablespaces.display();
         self.node.sh(&format!("rm -rf {tablespaces}/*; mkdir -m 700 {tablespaces}/space"))?;
@@ -116,17 +116,17 @@ impl Machine {
     }
 
     /// The settings of the host that its `init` or `join` does not show.
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let memory = if self.traits.has_more_memory { ", and shared_buffers of 96MB" } else { "" };
         format!("{:?} has the time zone UTC{:+}{memory}", self.node, self.traits.zone)
     }
 
-    pub fn data_dir(&self) -> PathBuf {
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.node.home().join(if self.traits.has_volume { "volume/pg data" } else { "data" })
     }
 
     /// The options of `init` and `join` for a database member with the programs in `bin_dir`.
-    pub fn setup_options(&self, bin_dir: &Path) -> Vec<String> {
+    pub(crate) fn setup_options(&self, bin_dir: &Path) -> Vec<String> {
         let mut options = vec!["--bin-dir".to_owned(), bin_dir.display().to_string()];
         if self.traits.has_volume {
             options.extend(["--data-dir".to_owned(), self.data_dir().display().to_string()]);
@@ -135,7 +135,7 @@ impl Machine {
     }
 
     /// Uses the file that `init` or `join` has written.
-    pub fn adopt_config(&self) -> Result<()> {
+    pub(crate) fn adopt_config(&self) -> Result<()> {
         self.node.use_generated_config()?;
         if self.traits.has_more_memory && self.role != Role::Witness {
             self.node.configure(json!({"postgresql": {"parameters": {"shared_buffers": "96MB"}}}));
@@ -146,14 +146,14 @@ impl Machine {
 
 /// A call of `primacy` on one host.
 #[derive(Clone, Debug)]
-pub struct Command {
+pub(super) struct Command {
     pub node: Node,
     pub words: Vec<String>,
 }
 
 /// How a command has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(super) enum Outcome {
     /// Exit code 0.
     Done,
     /// An exit code that says that nothing was done.
@@ -162,7 +162,7 @@ pub enum Outcome {
     Unknown,
 }
 
-pub struct Ended {
+pub(super) struct Ended {
     /// The host on which it has run.
     pub node: Node,
     pub outcome: Outcome,
@@ -170,23 +170,23 @@ pub struct Ended {
 }
 
 /// A command in progress.
-pub struct Running {
+pub(super) struct Running {
     job: Job,
     command: Command,
 }
 
 impl Command {
-    pub fn new(node: &Node, words: &[&str]) -> Command {
+    pub(super) fn new(node: &Node, words: &[&str]) -> Command {
         Command { node: node.clone(), words: words.iter().map(|word| (*word).to_owned()).collect() }
     }
 
-    pub fn with(mut self, words: impl IntoIterator<Item = String>) -> Command {
+    pub(super) fn with(mut self, words: impl IntoIterator<Item = String>) -> Command {
         self.words.extend(words);
         self
     }
 
     /// Starts it, and presses Ctrl-C after `interrupt_ms` if that is given.
-    pub fn start(&self, transcript: &Transcript, interrupt_ms: Option<u64>) -> Result<Running> {
+    pub(super) fn start(&self, transcript: &Transcript, interrupt_ms: Option<u64>) -> Result<Running> {
         let mut line: Vec<String> = Vec::new();
         if let Some(ms) = interrupt_ms {
             line.extend(["timeout".to_owned(), "-sINT".to_owned(), format!("{:.2}", ms as f64 / 1e3)]);
@@ -209,13 +209,13 @@ impl Command {
         Ok(Running { job: self.node.spawn(&arguments)?, command: self.clone() })
     }
 
-    pub fn run(&self, transcript: &Transcript) -> Result<Ended> {
+    pub(super) fn run(&self, transcript: &Transcript) -> Result<Ended> {
         self.start(transcript, None)?.wait(transcript)
     }
 }
 
 impl Running {
-    pub fn wait(self, transcript: &Transcript) -> Result<Ended> {
+    pub(super) fn wait(self, transcript: &Transcript) -> Result<Ended> {
         let output = self.job.wait(COMMAND_TIMEOUT).context("a command does not end")?.text;
         let (text, code) = output.rsplit_once(EXIT_CODE).unwrap_or((&output, "none"));
         let outcome = match code {

@@ -20,7 +20,11 @@ use crate::network::{NODES, SPARES};
 
 impl<'a> Life<'a> {
     /// Creates the cluster of `plan`, with its data and its first backup.
-    pub fn begin(cluster: &'a Cluster, plan: &'a Plan, transcript: &'a Transcript) -> Result<Life<'a>> {
+    pub(super) fn begin(
+        cluster: &'a Cluster,
+        plan: &'a Plan,
+        transcript: &'a Transcript,
+    ) -> Result<Life<'a>> {
         let upgrades = plan.steps.iter().any(|step| step.operation == Operation::Upgrade);
         fixture::provide_pgbackrest(cluster, if upgrades { NEWEST_POSTGRES } else { plan.postgres })?;
         let mut machines = Vec::new();
@@ -130,7 +134,7 @@ impl<'a> Life<'a> {
     }
 
     /// The fault happens while the new member is cloned.
-    pub fn join(&mut self, step: &Step) -> Result<()> {
+    pub(super) fn join(&mut self, step: &Step) -> Result<()> {
         let index = self.with_role(Role::Unused)[0];
         let command = self.join_command(index, Role::Member)?;
         let files = self.member_files()?;
@@ -152,7 +156,7 @@ impl<'a> Life<'a> {
     }
 
     /// Removes a standby as the manual says. The fault happens to the remaining members.
-    pub fn remove(&mut self, step: &Step) -> Result<()> {
+    pub(super) fn remove(&mut self, step: &Step) -> Result<()> {
         let primary = self.primary()?;
         let mut standbys = self.with_role(Role::Member);
         standbys.retain(|index| self.machines[*index].node != primary);
@@ -205,7 +209,7 @@ impl<'a> Life<'a> {
 
     /// Loses all hosts, with some rows that may not be archived, and recreates the cluster with as many
     /// members.
-    pub fn lose_all_hosts(&mut self) -> Result<()> {
+    pub(crate) fn lose_all_hosts(&mut self) -> Result<()> {
         let stanza = self.stanza()?;
         let archived = self.archive_rows()?;
         self.write()?;
@@ -229,7 +233,7 @@ impl<'a> Life<'a> {
 
     /// Creates a second cluster from the backups, writes to it, and gives it the first one's stanza by
     /// mistake.
-    pub fn drill(&mut self) -> Result<()> {
+    pub(super) fn drill(&mut self) -> Result<()> {
         let stanza = self.stanza()?;
         let archived = self.archive_rows()?;
         self.recover_on(HOSTS, &stanza)?;

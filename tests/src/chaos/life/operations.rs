@@ -25,7 +25,7 @@ struct Moment {
 
 impl Life<'_> {
     /// Takes the `step` in a cluster that serves, and checks the cluster afterwards.
-    pub fn take(&mut self, step: &Step, is_last: bool) -> Result<()> {
+    pub(super) fn take(&mut self, step: &Step, is_last: bool) -> Result<()> {
         if let Some(obstacle) = self.shape().obstacle(step) {
             self.transcript.comment(&format!("the step is skipped: {obstacle}"));
             return Ok(());

@@ -16,7 +16,7 @@ use crate::cluster::Node;
 use crate::lab::shell::{retry, wait_for};
 
 /// Seconds within which a standby catches up, or a segment is archived.
-pub const PATIENCE: u64 = 60;
+pub(super) const PATIENCE: u64 = 60;
 
 /// Seconds within which a cluster without faults serves again.
 const RECOVERY: u64 = 150;
@@ -42,7 +42,7 @@ const EXPLANATIONS: [&str; 9] = [
 
 /// A guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Oracle {
+pub(super) enum Oracle {
     /// Every member has exactly the rows that the commands have promised, and passes `pg_amcheck`.
     Rows,
     /// A command has done what its exit code says: all of it, or nothing.
@@ -61,7 +61,7 @@ pub enum Oracle {
 
 /// The error for a broken guarantee.
 #[derive(Debug)]
-pub struct Violation {
+pub(super) struct Violation {
     pub oracle: Oracle,
     text: String,
 }
@@ -76,12 +76,12 @@ impl std::error::Error for Violation {}
 
 impl Oracle {
     /// Makes the error of a check a violation of this guarantee, unless it is one already.
-    pub fn judge<T>(self, result: Result<T>) -> Result<T> {
+    pub(super) fn judge<T>(self, result: Result<T>) -> Result<T> {
         result
             .map_err(|error| if error.is::<Violation>() { error } else { self.broken(format!("{error:#}")) })
     }
 
-    pub fn broken(self, text: String) -> anyhow::Error {
+    pub(super) fn broken(self, text: String) -> anyhow::Error {
         Violation { oracle: self, text }.into()
     }
 }
@@ -103,7 +103,7 @@ fn remedies(text: &str) -> Vec<Vec<&str>> {
 }
 
 /// A restored copy, whose server is running.
-pub struct Copy {
+pub(super) struct Copy {
     pub node: Node,
     pub name: String,
     pub socket: String,
@@ -111,7 +111,7 @@ pub struct Copy {
 
 impl Copy {
     /// Reads the `output` of `primacy restore -o json` on `node`.
-    pub fn of(node: &Node, output: &str) -> Result<Copy> {
+    pub(super) fn of(node: &Node, output: &str) -> Result<Copy> {
         let start = output.rfind("{\n").context("the command has printed no JSON")?;
         let fields: Value = serde_json::from_str(&output[start..])?;
         let text =
@@ -119,7 +119,7 @@ impl Copy {
         Ok(Copy { node: node.clone(), name: text("copy")?, socket: text("host")? })
     }
 
-    pub fn rows(&self) -> Result<Rows> {
+    pub(super) fn rows(&self) -> Result<Rows> {
         let connection = format!("host='{}' dbname=postgres", self.socket);
         Ok(self.node.sql_in(&connection, &["TABLE ledger"])?.lines().map(str::to_owned).collect())
     }
@@ -128,7 +128,7 @@ impl Copy {
 impl Life<'_> {
     /// Runs a command that must succeed in a sound cluster. After a refusal, the operator follows its remedy
     /// or waits.
-    pub fn insist(&self, command: &Command) -> Result<Ended> {
+    pub(crate) fn insist(&self, command: &Command) -> Result<Ended> {
         let mut ended = command.run(self.transcript)?;
         for _ in 1..ATTEMPTS {
             if ended.outcome == Outcome::Done {
@@ -145,7 +145,7 @@ impl Life<'_> {
         Ok(ended)
     }
 
-    pub fn require(&self, node: &Node, words: &[&str]) -> Result<Ended> {
+    pub(super) fn require(&self, node: &Node, words: &[&str]) -> Result<Ended> {
         self.insist(&Command::new(node, words))
     }
 
@@ -159,7 +159,7 @@ impl Life<'_> {
     }
 
     /// Waits until all members serve and no procedure is in progress, and returns the primary.
-    pub fn await_service(&self) -> Result<Node> {
+    pub(crate) fn await_service(&self) -> Result<Node> {
         let Err(error) = retry("the cluster serves", RECOVERY, || self.serving_primary()) else {
             return retry("the cluster still serves", RECOVERY, || self.serving_primary());
         };
@@ -190,24 +190,24 @@ impl Life<'_> {
         Ok(primary)
     }
 
-    pub fn primary_rows(&self) -> Result<Rows> {
+    pub(crate) fn primary_rows(&self) -> Result<Rows> {
         let primary = self.primary()?;
         ledger::rows(&primary)
     }
 
     /// The rows of the primary, once the cluster serves.
-    pub fn served_rows(&self) -> Result<Rows> {
+    pub(crate) fn served_rows(&self) -> Result<Rows> {
         let primary = self.await_service()?;
         ledger::rows(&primary)
     }
 
     /// Commits some rows on whichever member is the primary, and returns them.
-    pub fn write(&self) -> Result<Rows> {
+    pub(super) fn write(&self) -> Result<Rows> {
         Oracle::Serves.judge(retry("a commit", RECOVERY, || self.ledger.write(&self.present_primary()?)))
     }
 
     /// Checks every member, while no client writes.
-    pub fn check_members(&self) -> Result<()> {
+    pub(super) fn check_members(&self) -> Result<()> {
         self.write()?;
         let required = &self.ledger.acknowledged()? - &self.discarded;
         for node in self.members() {
@@ -230,7 +230,7 @@ impl Life<'_> {
 
     /// Fails unless the rows that were `found` include the `required` ones, and none that was discarded or
     /// never sent.
-    pub fn compare(&self, found: &Rows, required: &Rows) -> Result<()> {
+    pub(super) fn compare(&self, found: &Rows, required: &Rows) -> Result<()> {
         let missing = required.difference(found).count();
         ensure!(missing == 0, "{missing} of {} rows are missing", required.len());
         let returned = found.intersection(&self.discarded).count();
@@ -241,7 +241,7 @@ impl Life<'_> {
     }
 
     /// Commits rows, and waits until the repository has their segment.
-    pub fn archive_rows(&self) -> Result<Archived> {
+    pub(crate) fn archive_rows(&self) -> Result<Archived> {
         let stanza = self.stanza()?;
         let written = self.write()?;
         let primary = self.primary()?;
@@ -260,7 +260,7 @@ impl Life<'_> {
 
     /// Restores the end of the archive on `node`. Returns the error if the command fails; otherwise the copy
     /// must have the `rows`.
-    pub fn restore_latest(&self, node: &Node, rows: &Rows) -> Result<Result<(), String>> {
+    pub(crate) fn restore_latest(&self, node: &Node, rows: &Rows) -> Result<Result<(), String>> {
         let ended = self.run(node, &["restore", "-o", "json", "--to", "latest"])?;
         if ended.outcome != Outcome::Done {
             return Ok(Err(ended.text));
@@ -275,7 +275,7 @@ impl Life<'_> {
 
     /// Checks that a restore reaches the `archived` rows, unless `doctor` reports a problem. Returns whether
     /// it has.
-    pub fn check_restorable(&self, node: &Node, archived: &Rows) -> Result<bool> {
+    pub(crate) fn check_restorable(&self, node: &Node, archived: &Rows) -> Result<bool> {
         let mut failure = String::new();
         // The primary lists the repository in the background, and closes a gap with a backup.
         for _ in 0..ATTEMPTS {
@@ -305,7 +305,7 @@ impl Life<'_> {
 }
 
 /// A state of the cluster that has reached the repository.
-pub struct Archived {
+pub(super) struct Archived {
     /// All rows of the primary at that time.
     pub rows: Rows,
     /// The last of them.

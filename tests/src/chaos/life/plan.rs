@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 use crate::chaos::random::Random;
 
 /// The hosts that can be members. One more is kept for a drill.
-pub const HOSTS: usize = 5;
+pub(super) const HOSTS: usize = 5;
 
 /// The newest version to which a cluster is upgraded.
-pub const NEWEST_POSTGRES: u32 = 18;
+pub(super) const NEWEST_POSTGRES: u32 = 18;
 
 /// One life of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Plan {
+pub(super) struct Plan {
     /// The seed that has drawn it, before any step was dropped.
     pub seed: u64,
     /// The major version with which the cluster begins.
@@ -38,7 +38,7 @@ pub struct Plan {
 /// How a host differs from the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Traits {
+pub(super) struct Traits {
     /// Its data checksums are disabled after it has first joined.
     pub lacks_checksums: bool,
     /// Its time zone is this many hours ahead of UTC.
@@ -52,7 +52,7 @@ pub struct Traits {
 /// What the cluster has besides the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Data {
+pub(super) struct Data {
     pub tablespace: bool,
     pub unlogged_table: bool,
     pub subscription: bool,
@@ -64,7 +64,7 @@ pub struct Data {
 /// members at that time, so that a step stays valid when earlier ones are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Step {
+pub(super) struct Step {
     pub operation: Operation,
     /// The member on which the operator works.
     pub member: usize,
@@ -76,7 +76,7 @@ pub struct Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Operation {
+pub(super) enum Operation {
     Join,
     Remove,
     Switchover,
@@ -103,7 +103,7 @@ pub enum Operation {
 /// A fault that begins `after_ms` after the operator's command, and ends by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Fault {
+pub(super) struct Fault {
     pub kind: FaultKind,
     pub member: usize,
     pub after_ms: u64,
@@ -112,7 +112,7 @@ pub struct Fault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum FaultKind {
+pub(super) enum FaultKind {
     PowerLoss,
     /// All links are down.
     Disturbance,
@@ -123,7 +123,7 @@ pub enum FaultKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Mistake {
+pub(super) enum Mistake {
     /// Ctrl-C after this many milliseconds.
     Interrupt(u64),
     /// The command is run again after it has succeeded.
@@ -137,7 +137,7 @@ pub enum Mistake {
 /// The operation of another operator.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Competitor {
+pub(super) enum Competitor {
     Switchover,
     Restart,
     Backup,
@@ -145,7 +145,7 @@ pub enum Competitor {
 
 /// What decides whether a step is possible.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub(super) struct Shape {
     pub members: usize,
     pub has_witness: bool,
     pub major: u32,
@@ -153,7 +153,7 @@ pub struct Shape {
 
 impl Shape {
     /// Why the cluster cannot take `step`. That happens once earlier steps have been dropped.
-    pub fn obstacle(&self, step: &Step) -> Option<&'static str> {
+    pub(super) fn obstacle(&self, step: &Step) -> Option<&'static str> {
         match step.operation {
             Operation::Join if self.members + usize::from(self.has_witness) >= HOSTS => {
                 Some("no host is left")
@@ -186,12 +186,12 @@ impl Operation {
 
 impl Step {
     /// The version to which it upgrades a cluster of `major`, which is not the newest.
-    pub fn upgrade_target(&self, major: u32) -> u32 {
+    pub(crate) fn upgrade_target(&self, major: u32) -> u32 {
         major + 1 + self.member as u32 % (NEWEST_POSTGRES - major)
     }
 
     /// The names of its operation, its fault and its mistake.
-    pub fn kinds(&self) -> Vec<String> {
+    pub(super) fn kinds(&self) -> Vec<String> {
         let mut kinds = vec![name(&self.operation)];
         kinds.extend(self.fault.map(|fault| name(&fault.kind)));
         kinds.extend(self.mistake.as_ref().map(name));
@@ -200,7 +200,7 @@ impl Step {
 }
 
 /// The name of an enum's variant in a saved plan.
-pub fn name(variant: &impl Serialize) -> String {
+pub(super) fn name(variant: &impl Serialize) -> String {
     match serde_json::json!(variant) {
         serde_json::Value::Object(fields) => fields.keys().cloned().collect(),
         other => other.as_str().unwrap_or_default().to_owned(),
@@ -226,7 +226,7 @@ const OPERATIONS: [(Operation, u64); 15] = [
 ];
 
 impl Plan {
-    pub fn draw(seed: u64) -> Plan {
+    pub(super) fn draw(seed: u64) -> Plan {
         let mut random = Random::new(seed, 0);
         let postgres = *random.weighted(&[(14, 2), (15, 3), (16, 1), (17, 2)]);
         let members = *random.weighted(&[(2, 5), (3, 4), (4, 1), (5, 1)]);
@@ -268,7 +268,7 @@ impl Plan {
     }
 
     /// The same plan without the step at `index`.
-    pub fn without(&self, index: usize) -> Plan {
+    pub(super) fn without(&self, index: usize) -> Plan {
         let mut plan = self.clone();
         plan.steps.remove(index);
         plan

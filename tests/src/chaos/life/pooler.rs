@@ -11,7 +11,7 @@ use crate::lab::shell::{Job, retry, wait_until};
 
 impl Life<'_> {
     /// Sets up the pooler, if the plan has one. An earlier one is removed.
-    pub fn set_up_pooler(&mut self) -> Result<()> {
+    pub(crate) fn set_up_pooler(&mut self) -> Result<()> {
         self.pooler = None;
         if self.plan.has_pooler {
             self.transcript.comment("the client host runs `primacy setup-proxy --pooler`");
@@ -22,7 +22,7 @@ impl Life<'_> {
     }
 
     /// Starts a client that may see no error in this `step`. A rotation begins on `node`, up to the new key of the pooler.
-    pub fn begin_pooled_step(&self, step: &Step, node: &Node) -> Result<Option<Job>> {
+    pub(crate) fn begin_pooled_step(&self, step: &Step, node: &Node) -> Result<Option<Job>> {
         use Operation::{Backup, Join, Remove, Restart, Rotation, Switchover, Upgrade, Verification};
         let is_planned = matches!(
             step.operation,
@@ -43,7 +43,7 @@ impl Life<'_> {
         Ok(Some(client))
     }
 
-    pub fn end_pooled_step(&mut self, step: &Step, client: Option<Job>) -> Result<()> {
+    pub(crate) fn end_pooled_step(&mut self, step: &Step, client: Option<Job>) -> Result<()> {
         if step.operation == Operation::LossOfAllHosts {
             self.set_up_pooler()?;
         }

@@ -16,7 +16,7 @@ use crate::system::postgres::{self, Choice};
 /// Seconds within which the primary of a cluster that serves must answer.
 const ANSWER_TIME: u64 = 15;
 
-pub struct Life<'a> {
+pub(super) struct Life<'a> {
     pub cluster: &'a Cluster,
     pub plan: &'a Plan,
     pub transcript: &'a Transcript,
@@ -32,7 +32,7 @@ pub struct Life<'a> {
 }
 
 /// The programs of a major version that can be upgraded to [`NEWEST_POSTGRES`].
-pub fn programs(major: u32) -> Result<PathBuf> {
+pub(super) fn programs(major: u32) -> Result<PathBuf> {
     if major == postgres::major()? && major < NEWEST_POSTGRES {
         return postgres::upgradable_to(&Choice::Major(NEWEST_POSTGRES).provide()?);
     }
@@ -41,49 +41,49 @@ pub fn programs(major: u32) -> Result<PathBuf> {
 
 impl Life<'_> {
     /// The indexes of the machines with this `role`.
-    pub fn with_role(&self, role: Role) -> Vec<usize> {
+    pub(crate) fn with_role(&self, role: Role) -> Vec<usize> {
         (0..self.machines.len()).filter(|index| self.machines[*index].role == role).collect()
     }
 
     /// The database members.
-    pub fn members(&self) -> Vec<Node> {
+    pub(super) fn members(&self) -> Vec<Node> {
         self.with_role(Role::Member).into_iter().map(|index| self.machines[index].node.clone()).collect()
     }
 
     /// The index of the machine that a step's `number` names among the database members.
-    pub fn member_index(&self, number: usize) -> usize {
+    pub(crate) fn member_index(&self, number: usize) -> usize {
         let members = self.with_role(Role::Member);
         members[number % members.len()]
     }
 
-    pub fn member(&self, number: usize) -> Node {
+    pub(super) fn member(&self, number: usize) -> Node {
         self.machines[self.member_index(number)].node.clone()
     }
 
-    pub fn shape(&self) -> Shape {
+    pub(super) fn shape(&self) -> Shape {
         let has_witness = !self.with_role(Role::Witness).is_empty();
         Shape { members: self.members().len(), has_witness, major: self.major }
     }
 
     /// The primary of a cluster that serves. On a busy machine, a single health check can time out.
-    pub fn primary(&self) -> Result<Node> {
+    pub(super) fn primary(&self) -> Result<Node> {
         retry("the primary answers", ANSWER_TIME, || self.present_primary())
     }
 
     /// The member that accepts writes now, according to PostgreSQL and to its agent.
-    pub fn present_primary(&self) -> Result<Node> {
+    pub(crate) fn present_primary(&self) -> Result<Node> {
         let is_primary = |node: &Node| {
             node.is_ok("/primary") && node.sql("SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f")
         };
         self.members().into_iter().find(is_primary).context("there is no primary")
     }
 
-    pub fn run(&self, node: &Node, words: &[&str]) -> Result<Ended> {
+    pub(super) fn run(&self, node: &Node, words: &[&str]) -> Result<Ended> {
         Command::new(node, words).run(self.transcript)
     }
 
     /// The stanza that the operator has noted for the loss of all hosts.
-    pub fn stanza(&self) -> Result<String> {
+    pub(super) fn stanza(&self) -> Result<String> {
         let config = self.primary()?.get("/config")?.body;
         Ok(config["primacy"]["backup"]["stanza"].as_str().unwrap_or("main").to_owned())
     }

@@ -43,7 +43,7 @@ impl std::fmt::Debug for Soak {
 
 impl Soak {
     /// Installs the programs, and sets up the backups of a running cluster.
-    pub fn prepare(lab: &Lab, has_managed_backups: bool, upgrade_to: Option<u32>) -> Result<Soak> {
+    pub(super) fn prepare(lab: &Lab, has_managed_backups: bool, upgrade_to: Option<u32>) -> Result<Soak> {
         let cluster = Cluster::attach(lab)?;
         // The agents are running already, but a cluster examines only the nodes that it has started.
         cluster.nodes::<3>().iter().try_for_each(Node::start)?;
@@ -64,7 +64,7 @@ impl Soak {
     }
 
     /// Starts the subscriber, and each driver's pool behind a proxy.
-    pub fn start_clients(&mut self) -> Result<()> {
+    pub(crate) fn start_clients(&mut self) -> Result<()> {
         subscriber::start(&self.cluster)?;
         let primary = self.cluster.wait_healthy()?;
         application::create_schema(&primary)?;
@@ -79,7 +79,7 @@ impl Soak {
     }
 
     /// Checks the pools, samples the resources, and performs the next kind of maintenance. Returns its description.
-    pub fn maintain(&mut self, clients: &Clients, is_second_half: bool) -> Result<String> {
+    pub(super) fn maintain(&mut self, clients: &Clients, is_second_half: bool) -> Result<String> {
         self.check_pools(&mut |_| {})?;
         let sample = self.resources.sample(self.cluster.lab())?;
         if let Some(major) = self.upgrade_to.take_if(|_| is_second_half) {
@@ -138,7 +138,7 @@ impl Soak {
 
     /// Checks that every member, the subscriber and a restore have all `rows`, that no member is corrupt, and that no resource
     /// keeps growing.
-    pub fn finish(self, rows: &[Ack], log: &mut dyn FnMut(&str)) -> Result<()> {
+    pub(super) fn finish(self, rows: &[Ack], log: &mut dyn FnMut(&str)) -> Result<()> {
         ensure!(self.upgrade_to.is_none(), "the run has ended before the major upgrade");
         self.check_pools(log)?;
         let (primary, ids) = (self.cluster.wait_primary()?, rows.iter().map(|row| row.id).collect());

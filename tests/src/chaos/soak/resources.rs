@@ -22,7 +22,7 @@ pub(super) struct Resources(Vec<(Timestamp, [u64; 3])>);
 
 impl Resources {
     /// Takes a sample of a healthy cluster, and describes it.
-    pub fn sample(&mut self, lab: &Lab) -> Result<String> {
+    pub(super) fn sample(&mut self, lab: &Lab) -> Result<String> {
         let (mut memory, mut descriptors) = (0, 0);
         for pid in lab.status()?.hosts.iter().filter_map(|host| host.agent) {
             let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -44,7 +44,7 @@ impl Resources {
     }
 
     /// Compares the last third of the samples with the earlier ones.
-    pub fn check(&self, log: &mut dyn FnMut(&str)) -> Result<()> {
+    pub(super) fn check(&self, log: &mut dyn FnMut(&str)) -> Result<()> {
         let seconds = self.0.first().zip(self.0.last()).map_or(0.0, |(first, last)| last.0.since(first.0));
         if seconds < MINIMUM_SECONDS {
             log("resources: not checked, because the samples cover less than 30 minutes");

@@ -13,7 +13,7 @@ use super::paths;
 /// Debian's Python, which the user postgres can run.
 pub const PYTHON: &str = "/usr/bin/python3";
 /// Debian's pgJDBC.
-pub const JDBC: &str = "/usr/share/java/postgresql.jar";
+pub(crate) const JDBC: &str = "/usr/share/java/postgresql.jar";
 
 /// Debian's pgJDBC and HikariCP, with a logger that discards the pool's messages.
 pub const CLASS_PATH: &str = "/usr/share/java/postgresql.jar:/usr/share/java/HikariCP.jar:\

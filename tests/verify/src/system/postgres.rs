@@ -44,7 +44,7 @@ impl FromStr for Choice {
 
 impl Choice {
     /// The choice in [`VARIABLE`], if it is set.
-    pub fn from_environment() -> Result<Option<Choice>> {
+    pub(crate) fn from_environment() -> Result<Option<Choice>> {
         let Some(text) = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty()) else {
             return Ok(None);
         };

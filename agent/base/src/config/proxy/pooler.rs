@@ -44,7 +44,7 @@ pub struct PoolerSettings {
 
 impl PoolerSettings {
     /// The longest `drain_timeout`, and so the longest time for which a pooler can delay a shutdown.
-    pub const DRAIN_TIMEOUT_MAX: Span = Span::secs(60);
+    pub(crate) const DRAIN_TIMEOUT_MAX: Span = Span::secs(60);
 
     /// Reads the key `pooler` of the section `proxy`. Returns `None` if it is absent.
     ///

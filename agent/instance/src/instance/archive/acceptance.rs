@@ -142,7 +142,7 @@ impl Archiver {
     }
 
     /// Makes the archiver of a standby stop at those timelines too. `pg_basebackup` marks all history files as archived.
-    pub async fn requeue_histories(&self) -> Result<(), Error> {
+    pub(crate) async fn requeue_histories(&self) -> Result<(), Error> {
         let view = self.status.node().map(|node| node.view().clone());
         let Some((history, view)) = view.and_then(|view| Some((History::elected(&view)?, view))) else {
             return Ok(());

@@ -28,7 +28,7 @@ pub(super) fn lookup_deadline() -> Instant {
 
 /// A handle on the archive tasks and their shared state.
 #[derive(Clone)]
-pub struct Archiver {
+pub(crate) struct Archiver {
     pub(super) me: Name,
     pub(super) postgres: Postgres,
     pub(super) status: StatusHandle,
@@ -80,7 +80,7 @@ impl Archiver {
 
     /// Enables PostgreSQL's archiver on a new leader. It is held back until the timeline's number is known to
     /// be unused in the archive, and `recovery_target_timeline = latest` finds the timeline there.
-    pub async fn open(&self, by: Instant) -> Result<(), Error> {
+    pub(crate) async fn open(&self, by: Instant) -> Result<(), Error> {
         let timeline = self.status.node().map(|node| node.view().epoch()).unwrap_or_default();
         let may_open = self.state().may_open(timeline);
         self.state().hold = (!may_open).then(|| (timeline, Instant::now()));

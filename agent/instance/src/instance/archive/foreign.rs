@@ -155,7 +155,7 @@ impl Archiver {
     }
 
     /// Prepares the start of a standby. A cluster that was down has not searched the archive, and may elect this member at once.
-    pub async fn before_standby_start(&self) {
+    pub(crate) async fn before_standby_start(&self) {
         self.finish_timeline().await;
         let is_first = !std::mem::replace(&mut self.state().has_started, true);
         if is_first && !self.node_has(|node| is_standby_cluster(node.view())) {
@@ -164,7 +164,7 @@ impl Archiver {
     }
 
     /// Searches the archive while a primary prepares to stop, because an election usually follows.
-    pub async fn before_handover(&self) {
+    pub(crate) async fn before_handover(&self) {
         if self.state().without_lookups {
             self.await_acceptance().await;
         } else {
@@ -192,7 +192,7 @@ impl Archiver {
 
     /// Makes the promotion of this standby cluster begin above all timelines in its own archive and in that of the upstream, which
     /// `restore_command` reads. The promotion proceeds without them after `limit`.
-    pub async fn reserve_for_promotion(&self, restore_command: Option<String>, limit: Duration) {
+    pub(crate) async fn reserve_for_promotion(&self, restore_command: Option<String>, limit: Duration) {
         let Some(own) = self.own_timeline() else { return };
         let search = async {
             let Ok(archive) = self.postgres.archive(environment(), query_deadline()).await else { return };

@@ -22,7 +22,7 @@ pub(super) enum Foreign {
 
 impl Foreign {
     /// The promotion that `file` is a placeholder for, if any.
-    pub fn site(file: &ArchivedHistory) -> Option<Foreign> {
+    pub(super) fn site(file: &ArchivedHistory) -> Option<Foreign> {
         Some(Foreign::Site(Epoch(file.promoted?), *file.forks.values().next_back()?))
     }
 }

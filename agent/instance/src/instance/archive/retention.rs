@@ -110,7 +110,7 @@ impl Archiver {
 
     /// Does the same before a rewound server starts. With `archive_mode = always`, its first restartpoint can queue
     /// that segment before the next survey.
-    pub async fn exclude_rewound(&self) {
+    pub(crate) async fn exclude_rewound(&self) {
         if let Err(error) = self.try_exclude_rewound().await {
             tracing::warn!(%error, "could not keep the WAL that the rewind has discarded out of the archive");
         }

@@ -42,7 +42,7 @@ pub(super) struct Persistent {
 }
 
 impl Persistent {
-    pub async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
+    pub(super) async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
         // The lock is fair, so the newest state is written last.
         static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _writing = WRITING.lock().await;
@@ -52,7 +52,7 @@ impl Persistent {
     }
 
     /// Records the progress of PostgreSQL's archiver on a timeline that the surveyed data directory wrote.
-    pub fn record(&mut self, survey: &Survey) {
+    pub(super) fn record(&mut self, survey: &Survey) {
         let Some((timeline, _)) = self.led.filter(|(_, id)| *id == survey.data_dir_id) else { return };
         let files = survey.inventory.files.iter();
         let own = files.filter(|file| file.timeline == timeline.0 && survey.is_elected(file));
@@ -105,12 +105,12 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn load(postgres: &Postgres) -> State {
+    pub(super) fn load(postgres: &Postgres) -> State {
         let text = std::fs::read(postgres.current_settings().run_dir.join(FILE)).unwrap_or_default();
         State { persistent: format::decode(&text).unwrap_or_default(), ..State::default() }
     }
 
-    pub fn may_open(&self, timeline: Epoch) -> bool {
+    pub(super) fn may_open(&self, timeline: Epoch) -> bool {
         let ledger = &self.persistent.ledger;
         let history = self.survey.as_ref().map(|survey| &survey.history);
         let is_early = history.is_some_and(|it| it.timeline() == timeline && ledger.may_open_early(it));
@@ -118,7 +118,7 @@ impl State {
     }
 
     /// Whether the leader of `timeline` need not check any more that its number is unused in the archive.
-    pub fn is_cleared(&self, timeline: Epoch) -> bool {
+    pub(crate) fn is_cleared(&self, timeline: Epoch) -> bool {
         let ledger = &self.persistent.ledger;
         let is_archived = timeline == Epoch(1) || (ledger.timeline, ledger.histories) == (timeline, timeline);
         self.without_lookups || self.cleared == Some(timeline) || is_archived
@@ -126,32 +126,32 @@ impl State {
 
     /// Whether `name` is the history file of the current timeline, and no member is known to have archived it. A file of that
     /// name in the archive is then another server's.
-    pub fn may_be_foreign(&self, survey: &Survey, name: &str) -> bool {
+    pub(crate) fn may_be_foreign(&self, survey: &Survey, name: &str) -> bool {
         let timeline = survey.history.timeline();
         let is_archived = self.cleared == Some(timeline) || self.persistent.ledger.is_accepted(timeline);
         name == history_name(timeline.0) && !is_archived && !is_standby_cluster(&survey.view)
     }
 
-    pub fn conflict_of(&self, timeline: Epoch) -> Option<Foreign> {
+    pub(crate) fn conflict_of(&self, timeline: Epoch) -> Option<Foreign> {
         self.conflict.filter(|(own, _)| *own == timeline).map(|(_, conflict)| conflict)
     }
 
     /// Whether this member has a working way to archive files.
-    pub fn can_upload(&self, survey: &Survey) -> bool {
+    pub(crate) fn can_upload(&self, survey: &Survey) -> bool {
         let enabled = self.stats.as_ref().is_none_or(|stats| stats.enabled);
         enabled && (survey.archive.has_command() || survey.leads && survey.archive.uses_library())
     }
 
-    pub fn push_deadline(&self) -> Instant {
+    pub(crate) fn push_deadline(&self) -> Instant {
         Instant::now() + TIMEOUT * (1 << self.timeouts.min(6))
     }
 
-    pub fn is_due(&self, name: &str) -> bool {
+    pub(super) fn is_due(&self, name: &str) -> bool {
         self.failures.get(name).is_none_or(|failure| failure.retry_at <= Instant::now())
     }
 
     /// Records and logs a failed attempt, and schedules the next one.
-    pub fn fail(&mut self, name: &str, error: &Error, lookup: Lookup) {
+    pub(super) fn fail(&mut self, name: &str, error: &Error, lookup: Lookup) {
         let attempts = self.failures.get(name).map_or(1, |failure| failure.attempts + 1);
         let remedy = match lookup {
             Lookup::Different => "the archive has a different or incomplete file of that name; move it away",

@@ -35,7 +35,7 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Whether the survey is still valid: the timeline, the data directory and the role of `node` have not changed.
-    pub fn describes(&self, node: &Node) -> bool {
+    pub(super) fn describes(&self, node: &Node) -> bool {
         let timeline = self.history.timeline();
         let elected = node.view().quorum_record.as_ref().is_some_and(|rule| rule.epoch == timeline);
         elected
@@ -45,13 +45,13 @@ impl Survey {
     }
 
     /// Whether PostgreSQL's archiver is going to archive this file.
-    pub fn is_queued(&self, file: &WalFile) -> bool {
+    pub(super) fn is_queued(&self, file: &WalFile) -> bool {
         file.marker == Marker::Ready && (self.leads || self.archive.is_always())
     }
 
     /// The timelines whose history files PostgreSQL has archived on this member, oldest first. With `archive_mode = always`, a member
     /// with an older agent may have archived any of them.
-    pub fn accepted(&self) -> Vec<Epoch> {
+    pub(super) fn accepted(&self) -> Vec<Epoch> {
         let timeline = self.history.timeline();
         let always = self.archive.is_always();
         let files =
@@ -69,7 +69,7 @@ impl Survey {
     }
 
     /// Whether another member has archived this segment with `archive_mode = always`, or a leader has.
-    pub fn is_archived_elsewhere(&self, file: &WalFile, ledger: &Ledger) -> bool {
+    pub(crate) fn is_archived_elsewhere(&self, file: &WalFile, ledger: &Ledger) -> bool {
         let mut sets = self.others.iter().filter(|(_, status)| status.ledger.timeline == ledger.timeline);
         number(file).filter(|_| self.is_elected(file)).is_some_and(|number| {
             ledger.segments.contains(number) || sets.any(|(_, status)| status.archived.contains(number))
@@ -77,11 +77,11 @@ impl Survey {
     }
 
     /// Whether no other server can have archived the timeline of `file`, or an earlier one.
-    pub fn is_admitted(&self, file: &WalFile, ledger: &Ledger) -> bool {
+    pub(super) fn is_admitted(&self, file: &WalFile, ledger: &Ledger) -> bool {
         ledger.admits(&self.history, self.archive.segment_size(), Epoch(file.timeline))
     }
 
-    pub fn is_elected(&self, file: &WalFile) -> bool {
+    pub(super) fn is_elected(&self, file: &WalFile) -> bool {
         match file.kind {
             Kind::Segment(number) => {
                 self.history.owner(number, self.archive.segment_size()).0 == file.timeline
@@ -91,24 +91,24 @@ impl Survey {
     }
 
     /// Whether `file` is a segment of an ended timeline, and this member has the segment that replaces it.
-    pub fn is_replaced(&self, file: &WalFile) -> bool {
+    pub(super) fn is_replaced(&self, file: &WalFile) -> bool {
         let is_passed = number(file).is_some_and(|number| number < self.current);
         is_passed && file.timeline < self.history.timeline().0 && !self.is_elected(file)
     }
 
-    pub fn file(&self, name: &str) -> Option<&WalFile> {
+    pub(super) fn file(&self, name: &str) -> Option<&WalFile> {
         let files = &self.inventory.files;
         files.binary_search_by(|file| file.name.as_str().cmp(name)).ok().map(|index| &files[index])
     }
 
     /// How many more segments fit into the spool, which never takes more space than it leaves free.
-    pub fn spool_room(&self) -> u64 {
+    pub(crate) fn spool_room(&self) -> u64 {
         let spooled = self.inventory.files.iter().filter(|file| file.spooled).count() as u64;
         self.inventory.spool_free.saturating_sub(spooled + 4) / 2
     }
 
     /// Whether `file` still has to be archived.
-    pub fn is_pending(&self, file: &WalFile, ledger: &Ledger) -> bool {
+    pub(super) fn is_pending(&self, file: &WalFile, ledger: &Ledger) -> bool {
         let wanted = number(file).map_or(file.kind == Kind::Auxiliary, |number| {
             let recent = ledger.segments.last().is_some() || number + UNREPORTED_MAX >= self.current;
             !ledger.segments.contains(number) && (recent || file.spooled || file.marker == Marker::Ready)

@@ -34,7 +34,7 @@ fn is_outdated(id: DataDirId, content: Option<&[u8]>, recorded: Option<Generatio
 
 /// Counts the generations.
 #[derive(Default)]
-pub struct Generations {
+pub(crate) struct Generations {
     /// The time and the end of the WAL at the last generation.
     last: Cell<Option<(Time, Position)>>,
     /// The postmaster whose data directory has been compared with the store.
@@ -44,7 +44,13 @@ pub struct Generations {
 impl Generations {
     /// Begins a new generation in the background if the server has been started or its WAL has advanced. `refused` receives the
     /// reason why a running standby must not be used.
-    pub fn observe(&self, ctx: &Context, id: DataDirId, instance: &Instance, refused: impl FnOnce(String)) {
+    pub(crate) fn observe(
+        &self,
+        ctx: &Context,
+        id: DataDirId,
+        instance: &Instance,
+        refused: impl FnOnce(String),
+    ) {
         let Some(data) = instance.data().filter(|_| instance.is_running()) else { return };
         if !self.verify(ctx, id, instance, refused)
             || self.last.get().is_some_and(|(at, end)| end == data.position || now().since(at) < INTERVAL)
@@ -97,7 +103,7 @@ impl Generations {
 }
 
 /// Fails if the stopped data directory, which has the ID `id`, is an older copy of itself.
-pub fn check(ctx: &Context, id: DataDirId, is_writable: bool) -> Result<(), Failure> {
+pub(crate) fn check(ctx: &Context, id: DataDirId, is_writable: bool) -> Result<(), Failure> {
     let reason = refusal(ctx, id, is_writable).unwrap_or_else(|error| {
         Some(format!("could not read {}: {error}", ctx.data_dir.join(FILE).display()))
     });

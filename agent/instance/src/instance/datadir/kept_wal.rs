@@ -17,7 +17,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status current. Never ends.
-pub async fn run(ctx: Context) {
+pub(crate) async fn run(ctx: Context) {
     let found = ctx.status.kept_wal.writer();
     let mut examined = None;
     let diverged = ctx.status.extra.diverged.writer();

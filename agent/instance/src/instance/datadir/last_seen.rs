@@ -9,12 +9,12 @@ use primacy_postgres::{files, format};
 use std::path::Path;
 
 /// Reads the file. A damaged one counts as missing: it is no reason to keep a member down.
-pub fn read(data_dir: &Path) -> Option<LastSeen> {
+pub(crate) fn read(data_dir: &Path) -> Option<LastSeen> {
     format::decode(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
 }
 
 /// Saves the node's value, unless the data directory has been replaced. An unchanged value is not written again.
-pub async fn save(ctx: Context) {
+pub(crate) async fn save(ctx: Context) {
     let Some(seen) = ctx.with_node(Node::last_seen).flatten() else { return };
     let found = state_file::read_own(&ctx.data_dir).ok().flatten();
     if found.is_some_and(|found| found.copy == seen.data_dir)

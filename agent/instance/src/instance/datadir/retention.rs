@@ -20,7 +20,7 @@ const INVENTORY_INTERVAL: Duration = Duration::from_secs(3);
 const LOW_SPACE_REPEAT: Duration = Duration::from_secs(6 * 3_600);
 
 /// Applies the retention settings periodically, for as long as the runtime runs.
-pub async fn run(ctx: Context) {
+pub(crate) async fn run(ctx: Context) {
     spawn_permanent(update_inventory(ctx.clone()));
     let mut reported = BTreeSet::new();
     let mut next_error = Instant::now();
@@ -90,7 +90,7 @@ async fn update_inventory(ctx: Context) {
 }
 
 /// Records what the clone after a deletion of the data directory needs to know. See [`Postgres::take_inventory`].
-pub async fn take_inventory(postgres: &Postgres, is_intact: bool) {
+pub(crate) async fn take_inventory(postgres: &Postgres, is_intact: bool) {
     let postgres = postgres.clone();
     if let Ok(Err(error)) = spawn_blocking(move || postgres.take_inventory(is_intact)).await {
         tracing::warn!(%error, "could not record this member's directories and credentials");
@@ -98,7 +98,7 @@ pub async fn take_inventory(postgres: &Postgres, is_intact: bool) {
 }
 
 /// Removes each empty `lost+found`, which would make clones and rewinds of this member fail, and warns of the others.
-pub async fn remove_lost_and_found(postgres: &Postgres) {
+pub(crate) async fn remove_lost_and_found(postgres: &Postgres) {
     let postgres = postgres.clone();
     let warnings = spawn_blocking(move || postgres.remove_lost_and_found()).await.unwrap_or_default();
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -141,7 +141,11 @@ pub fn consent(ctx: &Context) -> Consent {
 ///
 /// # Errors
 /// If the operator must choose. That is published, and the call returns once something has changed or after [`WAIT`].
-pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operation) -> Result<Room, Failure> {
+pub(crate) async fn require_room(
+    ctx: &Context,
+    source: &Upstream,
+    operation: &Operation,
+) -> Result<Room, Failure> {
     let assessed = Assessment::measure(ctx, source).await;
     let allowed = consent(ctx);
     let (assessed, volume) = match assessed.map(|it| (it.plan(allowed), it)) {
@@ -219,7 +223,7 @@ pub async fn check_request(
 }
 
 /// Whether the first replica method will overwrite the present data directory, and so needs no space beside it.
-pub fn will_be_reused(ctx: &Context) -> bool {
+pub(crate) fn will_be_reused(ctx: &Context) -> bool {
     let keeps_data = ctx.settings().methods.replica.first().is_some_and(Method::keeps_data);
     keeps_data && !ctx.clone_request.options().from_leader && ctx.with_node(is_data_redundant) == Some(true)
 }

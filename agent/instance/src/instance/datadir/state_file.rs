@@ -26,7 +26,7 @@ pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
 ///
 /// # Errors
 /// As [`load`].
-pub fn load_as_stored(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
+pub(crate) fn load_as_stored(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
     load_with(data_dir, run_dir, read)
 }
 
@@ -85,7 +85,7 @@ pub fn rewind_marker(data_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// If the marker cannot be written.
-pub fn begin_rewind(data_dir: &Path, state: &PersistentState) -> io::Result<()> {
+pub(crate) fn begin_rewind(data_dir: &Path, state: &PersistentState) -> io::Result<()> {
     write(&rewind_marker(data_dir), state)
 }
 
@@ -93,7 +93,7 @@ pub fn begin_rewind(data_dir: &Path, state: &PersistentState) -> io::Result<()> 
 ///
 /// # Errors
 /// If the marker may still exist.
-pub fn end_rewind(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn end_rewind(data_dir: &Path) -> io::Result<()> {
     let marker = rewind_marker(data_dir);
     match std::fs::remove_file(&marker) {
         Ok(()) => files::sync_parent(&marker).map_err(io::Error::other),
@@ -114,7 +114,7 @@ pub fn read(dir: &Path) -> io::Result<Option<PersistentState>> {
 ///
 /// # Errors
 /// If the file exists but cannot be read.
-pub fn read_own(data_dir: &Path) -> io::Result<Option<PersistentState>> {
+pub(crate) fn read_own(data_dir: &Path) -> io::Result<Option<PersistentState>> {
     let inherited = is_unidentified_backup(data_dir);
     Ok(read(data_dir)?
         .map(|state| if inherited { PersistentState { copy: DataDirId(0), ..state } } else { state }))

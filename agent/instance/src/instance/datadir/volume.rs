@@ -28,7 +28,7 @@ impl VolumeRecord {
 }
 
 /// Records the mount point of an existing data directory, and stops publishing it once the directory is gone.
-pub fn record(ctx: &Context, instance: &Instance) {
+pub(crate) fn record(ctx: &Context, instance: &Instance) {
     let key = key(ctx);
     if *instance == Instance::Absent {
         ctx.status.notes.update(|notes| notes.remove(&key));
@@ -47,7 +47,7 @@ pub fn record(ctx: &Context, instance: &Instance) {
 }
 
 /// Fails if the file system of the previous data directory is not mounted.
-pub fn check_mounted(ctx: &Context) -> Result<(), Failure> {
+pub(crate) fn check_mounted(ctx: &Context) -> Result<(), Failure> {
     let key = key(ctx);
     let full_key = format!("{}primacy/{key}", ctx.settings().prefix);
     let value = ctx.directory.get().notes.get(&key).cloned();

@@ -143,7 +143,7 @@ impl GuardClient {
     }
 
     /// Connects to a guard that the previous agent left running, and returns its status. PostgreSQL keeps running.
-    pub async fn reattach(&self) -> Option<Status> {
+    pub(crate) async fn reattach(&self) -> Option<Status> {
         let (client, events) = Client::attach(&self.location()).await?;
         let end = Instant::now() + BUSY_TIMEOUT;
         let answer = {
@@ -215,7 +215,7 @@ impl GuardClient {
     }
 
     /// The last acknowledged state of a guard that is slow but working. It still enforces that deadline.
-    pub fn state_if_busy(&self) -> Option<Guard> {
+    pub(crate) fn state_if_busy(&self) -> Option<Guard> {
         self.connected().filter(|client| client.is_busy(&self.proc)).map(|client| state(client.armed()))
     }
 
@@ -239,7 +239,7 @@ impl GuardClient {
     /// Ends the guard when the agent exits and no PostgreSQL process is left. It would otherwise keep its kill deadline, and kill
     /// a server that an operator starts. In maintenance mode the leader's guard stays, because it has no deadline and lets the
     /// next agent take such a server over.
-    pub async fn dismiss(&self) {
+    pub(crate) async fn dismiss(&self) {
         self.wait_for_exits().await;
         let Some(client) = self.connected() else { return };
         if client.armed().is_some_and(|(_, until)| until == NEVER) || self.has_processes().await {
@@ -378,7 +378,7 @@ impl GuardClient {
 
     /// Disarms a watchdog that a killed guard left running. Call this only when no PostgreSQL process can run
     /// any more.
-    pub fn disarm_watchdog(&self) {
+    pub(crate) fn disarm_watchdog(&self) {
         self.location().options.watchdog.iter().for_each(|watchdog| drop(watchdog.probe()));
     }
 

@@ -6,5 +6,6 @@ mod takeover;
 mod upgrade;
 
 pub use client::GuardClient;
-pub use runner::{GuardRunner, environment};
-pub use takeover::take_over;
+pub(super) use runner::GuardRunner;
+pub use runner::environment;
+pub(super) use takeover::take_over;

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The adapter's [`Runner`] for one operation.
-pub struct GuardRunner<'a> {
+pub(crate) struct GuardRunner<'a> {
     /// The guard that runs PostgreSQL.
     pub guard: &'a GuardClient,
     /// The epoch for which the guard must be armed to start a primary.

@@ -28,7 +28,7 @@ fn report_kills(log: &Path) {
 
 /// Reattaches to the previous agent's guard, or handles a server that runs without one. Returns whether a server that
 /// Primacy does not manage is running on the data directory.
-pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
+pub(crate) async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
     report_kills(&ctx.run_dir.join(LOG));
     if let Some(status) = guard.reattach().await {
         let running = guard.has_processes().await;

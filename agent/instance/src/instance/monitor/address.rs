@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// Runs until the agent exits.
-pub async fn watch(ctx: Context) {
+pub(super) async fn watch(ctx: Context) {
     let address = ctx.settings().postgres.connect.clone();
     let mut watched = local_addresses(&address).await;
     let mut found = LocalAddress::Present;

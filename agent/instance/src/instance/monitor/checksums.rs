@@ -13,18 +13,18 @@ use std::sync::Arc;
 const INTERVAL: Span = Span::secs(10);
 
 /// Reads the checksum statistics at intervals, without delaying the probes.
-pub struct ChecksumWatch {
+pub(super) struct ChecksumWatch {
     topic: Arc<Writer<Option<ChecksumStatus>>>,
     due: Cell<Time>,
 }
 
 impl ChecksumWatch {
-    pub fn new(ctx: &Context) -> ChecksumWatch {
+    pub(super) fn new(ctx: &Context) -> ChecksumWatch {
         ChecksumWatch { topic: ctx.status.checksums.writer().into(), due: Cell::default() }
     }
 
     /// Starts a query if one is due and the last probe, which found `instance`, shows that it can succeed.
-    pub fn observe(&self, ctx: &Context, instance: &Instance) {
+    pub(super) fn observe(&self, ctx: &Context, instance: &Instance) {
         match instance {
             Instance::Primary { .. } | Instance::Standby { ready: true, .. } => {
                 if now() >= self.due.get() {

@@ -17,7 +17,7 @@ const INTERVAL: Span = Span::secs(10);
 const BEGINNING_INTERVAL: Span = Span::millis(500);
 
 /// Determines the archive's coverage at intervals, without delaying the probes.
-pub struct CoverageWatch {
+pub(super) struct CoverageWatch {
     topic: Arc<Writer<Option<Coverage>>>,
     /// When the last query was started, and whether on a primary.
     last: Cell<Option<(Time, bool)>>,
@@ -25,7 +25,7 @@ pub struct CoverageWatch {
 }
 
 impl CoverageWatch {
-    pub fn new(ctx: &Context) -> CoverageWatch {
+    pub(super) fn new(ctx: &Context) -> CoverageWatch {
         CoverageWatch {
             topic: ctx.status.extra.archive_coverage.writer().into(),
             last: Cell::default(),
@@ -34,7 +34,7 @@ impl CoverageWatch {
     }
 
     /// Starts a query if one is due and the last probe, which found `instance`, shows that it can succeed.
-    pub fn observe(&self, ctx: &Context, instance: &Instance) {
+    pub(super) fn observe(&self, ctx: &Context, instance: &Instance) {
         let is_primary = match instance {
             Instance::Primary { .. } => true,
             Instance::Standby { ready: true, .. } => false,

@@ -13,7 +13,7 @@ const STABLE: Span = Span::secs(30);
 
 /// The recent exits of PostgreSQL.
 #[derive(Default)]
-pub struct Exits {
+pub(super) struct Exits {
     /// The server was running at the last probe, and the agent has not stopped it since.
     running: bool,
     delay: Span,
@@ -22,17 +22,17 @@ pub struct Exits {
 
 impl Exits {
     /// Records that the server is running.
-    pub fn running(&mut self) {
+    pub(super) fn running(&mut self) {
         self.running = true;
     }
 
     /// Records that the agent is stopping the server, so its exit is expected.
-    pub fn expect(&mut self) {
+    pub(super) fn expect(&mut self) {
         self.running = false;
     }
 
     /// Records that the server is down. Returns the delay before its restart if the exit is new and unexpected.
-    pub fn stopped(&mut self, now: Time) -> Option<Span> {
+    pub(super) fn stopped(&mut self, now: Time) -> Option<Span> {
         std::mem::take(&mut self.running).then(|| {
             let repeated = self.restart_at.is_some_and(|at| now < at + STABLE);
             self.delay = if repeated { self.delay.times(2).clamp(DELAY_MIN, DELAY_MAX) } else { Span::ZERO };
@@ -42,7 +42,7 @@ impl Exits {
     }
 
     /// The earliest time for the next start after an unexpected exit.
-    pub fn restart_at(&self) -> Option<Time> {
+    pub(crate) fn restart_at(&self) -> Option<Time> {
         self.restart_at
     }
 }

@@ -35,7 +35,7 @@ struct History {
 }
 
 /// Checks whether a running server and its storage are working.
-pub struct HealthCheck {
+pub(super) struct HealthCheck {
     ctx: Context,
     storage: StorageCheck,
     volumes: StorageCheck,
@@ -46,14 +46,14 @@ pub struct HealthCheck {
 
 impl HealthCheck {
     /// Starts the storage checks' threads.
-    pub fn new(ctx: Context) -> HealthCheck {
+    pub(super) fn new(ctx: Context) -> HealthCheck {
         let storage = StorageCheck::start(ctx.data_dir.clone());
         let volumes = StorageCheck::of_volumes(ctx.data_dir.clone());
         HealthCheck { ctx, storage, volumes, has_fault: Cell::default(), history: RefCell::default() }
     }
 
     /// Requests test writes if hang detection is on, and tells the node whether the last ones have failed.
-    pub fn check_storage(&self, instance: &Instance) {
+    pub(crate) fn check_storage(&self, instance: &Instance) {
         let is_enabled = self.ctx.settings().core.health_age > Span::ZERO;
         if is_enabled && instance.is_running() {
             self.volumes.request_round();
@@ -74,7 +74,7 @@ impl HealthCheck {
     }
 
     /// Fails if a server that has answered the probe is nevertheless not working.
-    pub async fn check(&self, probe: &ServerStatus, by: Instant) -> Result<(), Error> {
+    pub(super) async fn check(&self, probe: &ServerStatus, by: Instant) -> Result<(), Error> {
         let History { position, mut pinged, .. } = self.history.take();
         let mut signals = self.storage_signals(&Op::Probe);
         signals.session_answered = true;
@@ -92,7 +92,7 @@ impl HealthCheck {
     }
 
     /// Fails if a server whose probe has failed with `error` shows no other sign of working.
-    pub async fn check_without_sql(&self, error: &Error, by: Instant) -> Result<(), Error> {
+    pub(crate) async fn check_without_sql(&self, error: &Error, by: Instant) -> Result<(), Error> {
         let in_crash_recovery =
             error.is_starting() && !self.ctx.data_dir.join(names::STANDBY_SIGNAL).exists();
         let mut signals =
@@ -114,7 +114,7 @@ impl HealthCheck {
     }
 
     /// Returns when the server has shown no sign of working for `health_age` during `op`.
-    pub async fn wait_for_hang(&self, op: &Op) {
+    pub(crate) async fn wait_for_hang(&self, op: &Op) {
         // Most operations finish before the first check.
         sleep(FAST_PROBE_INTERVAL).await;
         loop {

@@ -40,7 +40,13 @@ pub(super) struct LostSites {
 
 impl LostSites {
     /// Removes the lost standbys from `connected`, and asks the hosts of the others that lack WAL up to `end`.
-    pub fn filter(&self, ctx: &Context, connected: &mut BTreeMap<Name, Lsn>, acks: &SyncStandbys, end: Lsn) {
+    pub(super) fn filter(
+        &self,
+        ctx: &Context,
+        connected: &mut BTreeMap<Name, Lsn>,
+        acks: &SyncStandbys,
+        end: Lsn,
+    ) {
         let sites = ctx.with_node(|node| node.options().sites.clone()).flatten();
         let settings = ctx.settings();
         let home = sites.as_deref().and_then(|sites| Home::of(sites, &settings.name));
@@ -66,12 +72,12 @@ impl LostSites {
     }
 
     /// The longest time between two probes of a primary, if it must notice a lost site.
-    pub fn interval(&self) -> Option<Span> {
+    pub(super) fn interval(&self) -> Option<Span> {
         self.is_watching.load(Ordering::Relaxed).then_some(WATCH_INTERVAL)
     }
 
     /// Returns when a host has been silent, so that the next probe should not wait.
-    pub async fn found(&self) {
+    pub(super) async fn found(&self) {
         self.found.notified().await;
     }
 

@@ -14,4 +14,4 @@ mod reserve;
 mod space;
 mod storage;
 
-pub use probe::Monitor;
+pub(super) use probe::Monitor;

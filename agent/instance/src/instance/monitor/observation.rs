@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// The state of a data directory on which no server is running. `is_managed` means that it has a state file. Permanent
 /// problems are logged only if `log_problem`, so that they do not repeat at every probe.
-pub fn stopped(found: DataDirState, data_dir: &Path, is_managed: bool, log_problem: bool) -> Instance {
+pub(super) fn stopped(found: DataDirState, data_dir: &Path, is_managed: bool, log_problem: bool) -> Instance {
     let path = data_dir.display();
     match found {
         DataDirState::Absent => Instance::Absent,
@@ -42,7 +42,7 @@ pub fn stopped(found: DataDirState, data_dir: &Path, is_managed: bool, log_probl
 }
 
 /// The part of a probe that only the REST API and the member key need.
-pub fn details(probe: &ServerStatus) -> Details {
+pub(super) fn details(probe: &ServerStatus) -> Details {
     Details {
         server_version: Some(probe.server_version),
         postmaster_start_time: Some(probe.started.clone()),
@@ -58,7 +58,7 @@ pub fn details(probe: &ServerStatus) -> Details {
 
 /// Corrects `instance` when the rewind marker exists. The directory then mixes two histories, however intact it looks.
 /// If it is absent, the agent was killed after setting it aside and before removing the marker.
-pub fn during_rewind(instance: Instance) -> Instance {
+pub(crate) fn during_rewind(instance: Instance) -> Instance {
     match instance {
         Instance::Absent | Instance::Standby { .. } | Instance::Primary { .. } => instance,
         Instance::Unknown | Instance::Incomplete | Instance::Foreign(_) | Instance::Stopped { .. } => {
@@ -68,7 +68,7 @@ pub fn during_rewind(instance: Instance) -> Instance {
 }
 
 /// Whether two observations show the same role and replication connections. WAL positions are ignored.
-pub fn same_state(one: &Instance, other: &Instance) -> bool {
+pub(crate) fn same_state(one: &Instance, other: &Instance) -> bool {
     match (one, other) {
         (
             Instance::Standby { source, streaming, .. },

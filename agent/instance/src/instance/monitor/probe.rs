@@ -53,7 +53,7 @@ const REFRESH_TIMEOUT: Span = Span::millis(500);
 const CRASH_WAIT: Span = Span::secs(1);
 
 /// Probes the instance and remembers the last result.
-pub struct Monitor {
+pub(crate) struct Monitor {
     ctx: Context,
     guard: Rc<GuardClient>,
     follower: Rc<Follower>,
@@ -82,7 +82,12 @@ pub struct Monitor {
 
 impl Monitor {
     /// Creates a monitor that has not probed yet, and starts publishing the progress of operations.
-    pub fn new(ctx: Context, guard: Rc<GuardClient>, follower: Rc<Follower>, unmanaged: bool) -> Monitor {
+    pub(crate) fn new(
+        ctx: Context,
+        guard: Rc<GuardClient>,
+        follower: Rc<Follower>,
+        unmanaged: bool,
+    ) -> Monitor {
         let operations = Arc::new(Notify::new());
         spawn_permanent(progress::publish(ctx.postgres.clone(), ctx.status.clone(), Arc::clone(&operations)));
         spawn_permanent(address::watch(ctx.clone()));
@@ -110,22 +115,22 @@ impl Monitor {
     }
 
     /// The result of the last probe.
-    pub fn last(&self) -> Instance {
+    pub(crate) fn last(&self) -> Instance {
         self.last.borrow().clone()
     }
 
     /// The earliest time for the next start of a standby that keeps exiting.
-    pub fn restart_at(&self) -> Option<Time> {
+    pub(crate) fn restart_at(&self) -> Option<Time> {
         self.exits.borrow().restart_at()
     }
 
     /// Makes probes frequent for a while.
-    pub fn mark_changed(&self) {
+    pub(crate) fn mark_changed(&self) {
         self.changed_at.set(now());
     }
 
     /// Records that `op` begins.
-    pub fn operation_began(&self, op: &Op) {
+    pub(crate) fn operation_began(&self, op: &Op) {
         self.mark_changed();
         self.operations.notify_one();
         self.space.operation_began(op);
@@ -139,7 +144,7 @@ impl Monitor {
     }
 
     /// Records that `op` has ended and the instance has been probed since.
-    pub fn operation_ended(&self, op: &Op) {
+    pub(crate) fn operation_ended(&self, op: &Op) {
         if *op == Op::Kill {
             // The probe may have taken the killed processes for a running server, so mark their exit as
             // expected again.
@@ -149,17 +154,17 @@ impl Monitor {
     }
 
     /// Records that every process on the data directory has been killed, including those of an unmanaged server.
-    pub fn all_killed(&self) {
+    pub(crate) fn all_killed(&self) {
         self.unmanaged.set(false);
     }
 
     /// Returns when the server has shown no sign of working for `health_age` during `op`.
-    pub async fn wait_for_hang(&self, op: &Op) {
+    pub(crate) async fn wait_for_hang(&self, op: &Op) {
         self.health.wait_for_hang(op).await;
     }
 
     /// The time until the next probe, unless the postmaster exits or an operation begins earlier.
-    pub fn interval(&self) -> Span {
+    pub(crate) fn interval(&self) -> Span {
         let last = self.last.borrow();
         if !last.is_running() && *last != Instance::Unknown && !self.ctx.in_maintenance() {
             STOPPED_INTERVAL
@@ -180,7 +185,7 @@ impl Monitor {
     }
 
     /// Sleeps until the next probe is due.
-    pub async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         let due = async {
             match self.interval() {
                 IDLE_INTERVAL => tick(duration(IDLE_INTERVAL)).await,
@@ -212,7 +217,7 @@ impl Monitor {
     }
 
     /// Probes the instance. Returns what the core needs, and publishes the details in the status.
-    pub async fn probe(&self) -> Observation {
+    pub(crate) async fn probe(&self) -> Observation {
         let (mut instance, details) = self.examine().await.unwrap_or_else(|error| {
             self.warn(&format!("the health check of PostgreSQL failed: {error}"));
             (Instance::Unknown, Details::default())
@@ -325,7 +330,7 @@ impl Monitor {
     }
 
     /// Publishes why PostgreSQL does not start or must not run, if there is a reason. Returns whether there was one before.
-    pub fn record_start_error(&self, error: Option<String>) -> bool {
+    pub(crate) fn record_start_error(&self, error: Option<String>) -> bool {
         self.start_error.set(error).is_some()
     }
 

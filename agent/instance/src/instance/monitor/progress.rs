@@ -66,7 +66,7 @@ impl RateMeter {
 
 /// Updates the progress in the status, and emits a `progress` event once a second. This is a separate task
 /// because no probe runs during an operation. `operations` is notified when one begins.
-pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<Notify>) {
+pub(super) async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<Notify>) {
     let topic = status.progress.writer();
     let mut meter = RateMeter::default();
     let mut emitted = None;

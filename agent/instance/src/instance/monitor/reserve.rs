@@ -23,7 +23,7 @@ const ETCD_GROWTH_BYTES: u64 = 16 << 20;
 
 /// The state that the thread shares with the event loop, besides the member's status.
 #[derive(Default)]
-pub struct Shared {
+pub(super) struct Shared {
     /// Notified after each measurement.
     pub measured: Notify,
     /// The data directory is being replaced.
@@ -52,7 +52,7 @@ struct Volume {
 }
 
 /// Runs until the agent exits.
-pub fn run(ctx: &Context, shared: &Shared) {
+pub(super) fn run(ctx: &Context, shared: &Shared) {
     let _permanent = crate::host::tasks::Permanent::here();
     let topic = ctx.status.disk.writer();
     let mut volumes = BTreeMap::<u64, Volume>::new();

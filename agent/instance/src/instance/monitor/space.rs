@@ -21,14 +21,14 @@ const CHECKPOINT_INTERVAL: Span = Span::secs(60);
 
 /// Watches the free space, and tells the node of changed conditions.
 #[derive(Clone)]
-pub struct SpaceCheck {
+pub(super) struct SpaceCheck {
     ctx: Context,
     shared: Arc<Shared>,
 }
 
 impl SpaceCheck {
     /// Starts the thread that measures, and the task that restricts PostgreSQL.
-    pub fn start(ctx: Context) -> SpaceCheck {
+    pub(super) fn start(ctx: Context) -> SpaceCheck {
         let shared = Arc::new(Shared::default());
         let thread = std::thread::Builder::new().name("space".to_owned());
         let arguments = (ctx.clone(), shared.clone());
@@ -41,14 +41,14 @@ impl SpaceCheck {
     }
 
     /// Records that `op` begins.
-    pub fn operation_began(&self, op: &Op) {
+    pub(crate) fn operation_began(&self, op: &Op) {
         if *op != Op::Probe {
             self.shared.is_recloning.store(matches!(op, Op::Quarantine | Op::Clone(_)), Ordering::Relaxed);
         }
     }
 
     /// Reports the present levels, unless nothing differs from the last report.
-    pub fn report(&self) {
+    pub(super) fn report(&self) {
         let mut reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner);
         let conditions = Conditions {
             space: self.ctx.status.disk.get().level,

@@ -31,7 +31,7 @@ const VOLUME_INTERVAL: Span = Span::millis(1_900);
 const CONTENT: &[u8] = b"primacy\n";
 
 /// A handle on the thread that checks the storage.
-pub struct StorageCheck {
+pub(super) struct StorageCheck {
     began: Arc<Began>,
     faults: Arc<Faults>,
     /// Requests another round.
@@ -51,7 +51,7 @@ type Write = Box<dyn FnMut() -> Option<String> + Send>;
 
 impl StorageCheck {
     /// Starts the thread for this data directory.
-    pub fn start(data_dir: PathBuf) -> StorageCheck {
+    pub(super) fn start(data_dir: PathBuf) -> StorageCheck {
         let paths = STORAGE_PROBES.map(|name| data_dir.join(name));
         let dirs = paths.clone().map(|path| path.parent().map_or_else(PathBuf::new, Path::to_path_buf));
         let [in_wal_dir, in_data_dir] = paths;
@@ -66,7 +66,7 @@ impl StorageCheck {
     }
 
     /// Starts the thread that creates an unnamed file on each volume. A tablespace that has never accepted one may be read-only on purpose.
-    pub fn of_volumes(data_dir: PathBuf) -> StorageCheck {
+    pub(crate) fn of_volumes(data_dir: PathBuf) -> StorageCheck {
         let own = [data_dir.clone(), data_dir.join("pg_wal")];
         let mut writable = BTreeSet::from(own.clone());
         let check = move || {
@@ -98,7 +98,7 @@ impl StorageCheck {
     }
 
     /// Requests test writes. Call this only while PostgreSQL runs.
-    pub fn request_round(&self) {
+    pub(crate) fn request_round(&self) {
         // The channel has no buffer, so the request is dropped while a round is in progress.
         if now() >= self.next_round.get() && self.requests.try_send(()).is_ok() {
             self.next_round.set(now() + self.pause);
@@ -106,12 +106,12 @@ impl StorageCheck {
     }
 
     /// The path and the error of a test write that has failed in the last round.
-    pub fn fault(&self) -> Option<String> {
+    pub(super) fn fault(&self) -> Option<String> {
         lock(&self.faults).values().next().cloned()
     }
 
     /// The duration of the test write in progress, if it exceeds `longest`.
-    pub fn stalled_write(&self, longest: Span) -> Option<Span> {
+    pub(crate) fn stalled_write(&self, longest: Span) -> Option<Span> {
         lock(&self.began).map(|since| now().since(since)).filter(|elapsed| *elapsed > longest)
     }
 }

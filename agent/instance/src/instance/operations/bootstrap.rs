@@ -25,7 +25,7 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `initdb` or the bootstrap method, and marks the new cluster as needing the script.
-pub async fn create_cluster(
+pub(crate) async fn create_cluster(
     ctx: &Context,
     failures: &Failures,
     reporter: &OperationReporter,
@@ -74,7 +74,7 @@ async fn wait_for_other_data(ctx: &Context) -> Failure {
 
 /// In a cluster that a bootstrap method has restored, clears the record of the logical slots, so that they are created again.
 /// If the restore replaces the data of an existing cluster, they are recorded as lost, because its consumers reconnect.
-pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Failure> {
+pub(crate) async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Failure> {
     let marker = ctx.data_dir.join(RESTORED);
     if !marker.exists() {
         return Ok(());
@@ -103,7 +103,7 @@ pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Fail
 }
 
 /// Removes the mark of a restore or an upgrade from a standby. Its leader settles the record of the logical slots.
-pub fn remove_restored_marker(ctx: &Context) {
+pub(crate) fn remove_restored_marker(ctx: &Context) {
     if let Err(error) = fs::remove_file(ctx.data_dir.join(RESTORED))
         && error.kind() != std::io::ErrorKind::NotFound
     {
@@ -112,7 +112,7 @@ pub fn remove_restored_marker(ctx: &Context) {
 }
 
 /// Starts the script in the background if it is pending. No operation waits for it.
-pub fn start_hook(ctx: &Context) {
+pub(crate) fn start_hook(ctx: &Context) {
     let pending = ctx.data_dir.join(POST_BOOTSTRAP_PENDING);
     let running = ctx.data_dir.join(POST_BOOTSTRAP_RUNNING);
     let Some(command) = ctx.settings().callbacks.get(HOOK).filter(|_| pending.exists()).cloned() else {
@@ -139,7 +139,7 @@ pub fn start_hook(ctx: &Context) {
 
 /// Logs an error if the previous agent exited before the script finished. The script is not run again, because the
 /// database may be in use by now.
-pub fn report_interrupted_hook(ctx: &Context) {
+pub(crate) fn report_interrupted_hook(ctx: &Context) {
     let removed = [POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING]
         .map(|name| fs::remove_file(ctx.data_dir.join(name)).is_ok());
     if removed.contains(&true) {

@@ -27,13 +27,13 @@ const PLENTY_BYTES: u64 = 2 << 30;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The standby with the `clonefrom` tag to copy instead of the leader, unless an operator has asked for the leader.
-pub fn tagged_source(ctx: &Context, operation: &Operation) -> Option<(String, Upstream)> {
+pub(crate) fn tagged_source(ctx: &Context, operation: &Operation) -> Option<(String, Upstream)> {
     let tagged = ctx.directory.get().clone_source(&ctx.settings().name, operation.epoch);
     tagged.filter(|_| !ctx.clone_request.options().from_leader)
 }
 
 /// Clones `source`. If that `is_leader` of this cluster, a standby with the `clonefrom` tag is tried first.
-pub async fn basebackup(
+pub(super) async fn basebackup(
     ctx: &Context,
     source: &Upstream,
     operation: &Operation,

@@ -17,7 +17,7 @@ use primacy_postgres::{Error, Instant, Position};
 const DELIVERY_TIMEOUT: Span = Span::millis(1_500);
 
 /// Reads the data directory, and queries the standbys' servers.
-pub async fn examine(ctx: &Context, inquiry: Inquiry) -> Result<Answer, Error> {
+pub(crate) async fn examine(ctx: &Context, inquiry: Inquiry) -> Result<Answer, Error> {
     let by = deadline(inquiry.timeout);
     Ok(match inquiry.question {
         Question::ReplayBytes(end) => {

@@ -38,7 +38,7 @@ const KILL_RESERVE: Span = Span::secs(1);
 const POSTPONE_TIMEOUT: Span = Span::secs(1);
 
 /// Performs one operation at a time.
-pub struct Executor {
+pub(crate) struct Executor {
     ctx: Context,
     guard: Rc<GuardClient>,
     monitor: Rc<Monitor>,
@@ -60,7 +60,7 @@ pub struct Executor {
 
 impl Executor {
     /// Creates the executor, and cleans up after operations that the previous agent did not finish.
-    pub async fn start(
+    pub(crate) async fn start(
         ctx: Context,
         guard: Rc<GuardClient>,
         monitor: Rc<Monitor>,
@@ -90,7 +90,7 @@ impl Executor {
     }
 
     /// Records the result of a probe.
-    pub fn observe(&self, instance: &Instance) {
+    pub(crate) fn observe(&self, instance: &Instance) {
         self.rewinder.observe(instance);
         self.replicas.observe(instance);
         if instance.data().is_some()
@@ -111,17 +111,17 @@ impl Executor {
     }
 
     /// Records that the core has requested no operation for a while, so any planned stop is over or cancelled.
-    pub fn note_idle(&self) {
+    pub(crate) fn note_idle(&self) {
         self.stop_lease.restore();
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
-    pub fn publish_activity(&self, op: &Op) -> impl Drop + use<'_> {
+    pub(crate) fn publish_activity(&self, op: &Op) -> impl Drop + use<'_> {
         self.reporter.publish_activity(op)
     }
 
     /// Performs `operation`, unless it is too late or would make PostgreSQL writable without an armed guard.
-    pub async fn run(&self, operation: &Operation) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, operation: &Operation) -> Result<(), Failure> {
         // Save the state before every operation except a kill, which must not wait for a disk that may hang.
         if operation.op != Op::Kill {
             files::wait_for_writes().await;

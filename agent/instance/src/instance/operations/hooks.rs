@@ -14,7 +14,11 @@ use primacy_postgres::Instant;
 const URGENT_STOP: Span = Span::secs(2);
 
 /// Runs `pre_promote`, whose failure cancels the promotion. It can, for example, power off the former primary.
-pub async fn pre_promote(ctx: &Context, guard: &GuardClient, operation: &Operation) -> Result<(), Failure> {
+pub(super) async fn pre_promote(
+    ctx: &Context,
+    guard: &GuardClient,
+    operation: &Operation,
+) -> Result<(), Failure> {
     let hook = "pre_promote";
     let settings = ctx.settings();
     let Some(command) = settings.callbacks.get(hook) else { return Ok(()) };
@@ -25,7 +29,7 @@ pub async fn pre_promote(ctx: &Context, guard: &GuardClient, operation: &Operati
 }
 
 /// Runs `before_stop`, unless the stop is urgent. PostgreSQL is stopped regardless of the result.
-pub async fn before_stop(ctx: &Context, guard: &GuardClient, operation: &Operation) {
+pub(super) async fn before_stop(ctx: &Context, guard: &GuardClient, operation: &Operation) {
     let hook = "before_stop";
     let settings = ctx.settings();
     let Some(command) = settings.callbacks.get(hook) else { return };

@@ -19,14 +19,14 @@ const VERSION_WAIT: Span = Span::secs(5);
 
 /// The data directory that this member has linked, if the cluster has switched to that upgrade. It replaces a clone, even if the
 /// member was down until another one had been elected.
-pub fn linked_copy(ctx: &Context) -> Option<Upgraded> {
+pub(super) fn linked_copy(ctx: &Context) -> Option<Upgraded> {
     let system = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten();
     ctx.postgres.upgraded_copy().map(|(_, copy)| copy).filter(|copy| Some(SystemId(copy.system)) == system)
 }
 
 /// Installs the [`linked_copy`], if there is one for the history of `operation` and it is unchanged. Returns whether there was.
 /// Any other is deleted once a `leader` can be cloned instead.
-pub async fn install(ctx: &Context, operation: &Operation, leader: &Name) -> Result<bool, Failure> {
+pub(super) async fn install(ctx: &Context, operation: &Operation, leader: &Name) -> Result<bool, Failure> {
     let is_ancestor =
         |copy: &Upgraded| operation.saved.lineage.iter().any(|(epoch, _)| epoch.0 == copy.timeline);
     let Some(copy) = linked_copy(ctx).filter(is_ancestor) else { return Ok(false) };
@@ -50,7 +50,7 @@ pub async fn install(ctx: &Context, operation: &Operation, leader: &Name) -> Res
 }
 
 /// Chooses the programs with which `leader` can be cloned.
-pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
+pub(crate) async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
     let until = now() + VERSION_WAIT;
     let published = loop {
         let contents = ctx.directory.get();
@@ -68,7 +68,7 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
 }
 
 /// Chooses the programs of the `wanted` version.
-pub async fn match_version(ctx: &Context, wanted: Option<Version>) -> Result<(), String> {
+pub(crate) async fn match_version(ctx: &Context, wanted: Option<Version>) -> Result<(), String> {
     let settings = ctx.settings();
     let present = ctx.postgres.current_settings();
     let found = blocking(move || {

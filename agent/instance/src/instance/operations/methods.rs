@@ -18,7 +18,7 @@ use std::cell::RefCell;
 
 /// The cluster whose data a new standby gets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub(super) enum Origin {
     /// This cluster. A restored backup must match its system identifier and its timeline history.
     Cluster,
     /// The upstream of a standby cluster, about which the store knows nothing yet.
@@ -26,7 +26,7 @@ pub enum Origin {
 }
 
 /// Runs replica methods, and remembers their failures.
-pub struct ReplicaCreator {
+pub(super) struct ReplicaCreator {
     ctx: Context,
     failures: Failures,
     is_fresh_backup: FieldWriter<Work, bool>,
@@ -37,7 +37,7 @@ pub struct ReplicaCreator {
 
 impl ReplicaCreator {
     /// Creates the component without earlier failures.
-    pub fn new(ctx: Context) -> ReplicaCreator {
+    pub(super) fn new(ctx: Context) -> ReplicaCreator {
         ReplicaCreator {
             is_fresh_backup: ctx.status.work.field_writer(|it| &mut it.is_fresh_backup),
             remote_error: ctx.status.extra.remote_clone_error.writer(),
@@ -48,7 +48,7 @@ impl ReplicaCreator {
     }
 
     /// Records the result of a probe. A backup that is too old to catch up must not be restored again and again.
-    pub fn observe(&self, instance: &Instance) {
+    pub(super) fn observe(&self, instance: &Instance) {
         let Instance::Standby { streaming, starved, ready, .. } = *instance else { return };
         let method = self.unproven.borrow_mut().take_if(|_| starved || (streaming && ready));
         if method.is_some() {
@@ -62,12 +62,12 @@ impl ReplicaCreator {
     }
 
     /// Publishes the result of a clone from the upstream of a standby cluster.
-    pub fn record_remote(&self, result: &Result<(), Failure>) {
+    pub(crate) fn record_remote(&self, result: &Result<(), Failure>) {
         self.remote_error.set(result.as_ref().err().map(ToString::to_string));
     }
 
     /// Creates a standby of `leader`, which is empty if there is none, with the configured methods.
-    pub async fn clone_member(&self, leader: &Name, operation: &Operation) -> Result<(), Failure> {
+    pub(crate) async fn clone_member(&self, leader: &Name, operation: &Operation) -> Result<(), Failure> {
         let ctx = &self.ctx;
         let from_leader = ctx.clone_request.options().from_leader && !leader.as_str().is_empty();
         let methods =
@@ -82,7 +82,7 @@ impl ReplicaCreator {
     }
 
     /// Tries `methods` in order; without a `source`, only those with `no_leader`. Leaves a stopped standby.
-    pub async fn create_replica(
+    pub(crate) async fn create_replica(
         &self,
         methods: &[Method],
         source: Option<&Upstream>,

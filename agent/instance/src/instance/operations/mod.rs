@@ -16,6 +16,6 @@ mod set_aside;
 mod standby_cluster;
 mod stop_lease;
 
-pub use crash::examine;
-pub use executor::Executor;
+pub(super) use crash::examine;
+pub(super) use executor::Executor;
 pub use set_aside::REPLACED_BY_UPGRADE;

@@ -24,7 +24,7 @@ const RECONNECT_WAIT: Span = Span::millis(200);
 const ROLES_DELAY: Duration = Duration::from_secs(1);
 
 /// The steps that follow a promotion or a start as primary.
-pub struct PrimarySetup {
+pub(super) struct PrimarySetup {
     ctx: Context,
     guard: Rc<GuardClient>,
     archiver: Archiver,
@@ -34,13 +34,13 @@ pub struct PrimarySetup {
 
 impl PrimarySetup {
     /// Creates the component; no epoch counts as initialized yet.
-    pub fn new(ctx: Context, guard: Rc<GuardClient>, archiver: Archiver) -> PrimarySetup {
+    pub(super) fn new(ctx: Context, guard: Rc<GuardClient>, archiver: Archiver) -> PrimarySetup {
         PrimarySetup { ctx, guard, archiver, initialized: Cell::new(None) }
     }
 
     /// Writes the epoch marker on a server that has become writable and, in a new cluster, creates the roles.
     /// Only a failure in a new cluster fails the operation, because standbys cannot connect without the roles.
-    pub async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
+    pub(super) async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
         let postgres = &self.ctx.postgres;
         let by = instant(operation.until.min(now() + STEP_TIMEOUT));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
@@ -92,7 +92,7 @@ impl PrimarySetup {
     }
 
     /// Enables archiving and starts a checkpoint. No member can be rewound to this primary before that is complete.
-    pub async fn finish_promotion(&self, instance: &Instance, by: Instant) -> Result<(), Failure> {
+    pub(super) async fn finish_promotion(&self, instance: &Instance, by: Instant) -> Result<(), Failure> {
         let postgres = self.ctx.postgres.clone();
         let by = by.min(deadline(STEP_TIMEOUT));
         // The configured names and passwords may have changed since the roles were created. This does not wait, because

@@ -7,7 +7,7 @@ use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Failure, Op, Operation};
 
 /// Reports the operations that start, stop or replace the instance. The core reports failures.
-pub struct OperationReporter {
+pub(super) struct OperationReporter {
     ctx: Context,
     activity: FieldWriter<Work, Option<&'static str>>,
     /// Limits the messages of an operation that keeps failing and is retried.
@@ -16,7 +16,7 @@ pub struct OperationReporter {
 
 impl OperationReporter {
     /// Creates a reporter that publishes to the member's status.
-    pub fn new(ctx: Context) -> OperationReporter {
+    pub(super) fn new(ctx: Context) -> OperationReporter {
         OperationReporter {
             activity: ctx.status.work.field_writer(|it| &mut it.activity),
             ctx,
@@ -25,18 +25,18 @@ impl OperationReporter {
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
-    pub fn publish_activity(&self, op: &Op) -> Activity<'_> {
+    pub(crate) fn publish_activity(&self, op: &Op) -> Activity<'_> {
         self.activity.set(patroni_state(op));
         Activity(self)
     }
 
     /// Publishes another `state` for the operation in progress.
-    pub fn show(&self, state: &'static str) {
+    pub(super) fn show(&self, state: &'static str) {
         self.activity.set(Some(state));
     }
 
     /// Runs `work`, and logs when `operation` begins and when it succeeds.
-    pub async fn log(
+    pub(super) async fn log(
         &self,
         operation: &Operation,
         work: impl Future<Output = Result<(), Failure>>,
@@ -57,7 +57,7 @@ impl OperationReporter {
 }
 
 /// Clears the published activity when it is dropped, also if the operation is cancelled.
-pub struct Activity<'a>(&'a OperationReporter);
+pub(super) struct Activity<'a>(&'a OperationReporter);
 
 impl Drop for Activity<'_> {
     fn drop(&mut self) {

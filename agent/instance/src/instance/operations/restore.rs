@@ -34,7 +34,7 @@ const SKIPPED: u32 = 32;
 const SHUTDOWN_BYTES: u64 = 200;
 
 /// Installs the copy to which `primacy restore --accept` has switched.
-pub async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+pub(super) async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
     volume::check_mounted(ctx)?;
     state_file::end_rewind(&ctx.data_dir).map_err(convert::state_failure)?;
     let view = ctx.status.view();
@@ -48,7 +48,7 @@ pub async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure
 }
 
 /// Fails if the cluster is to be restored from a backup.
-pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
+pub(crate) fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
     let settings = ctx.settings();
     let stored = Intent::find(&ctx.directory.get().notes);
     let finding = match stored {
@@ -66,13 +66,13 @@ pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
 }
 
 /// What is known about the cluster that was removed for this restore.
-pub fn removed_cluster(ctx: &Context) -> Intent {
+pub(crate) fn removed_cluster(ctx: &Context) -> Intent {
     Intent::find(&ctx.directory.get().notes).unwrap_or_default()
 }
 
 /// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
 /// member keeps its bootstrap claim meanwhile.
-pub async fn bootstrap(
+pub(super) async fn bootstrap(
     ctx: &Context,
     failures: &Failures,
     reporter: &OperationReporter,

@@ -16,19 +16,19 @@ use std::cell::RefCell;
 const CONNECT_INTERVAL: Span = Span::secs(1);
 
 /// Performs rewinds, and tracks their failures across attempts.
-pub struct Rewinder {
+pub(super) struct Rewinder {
     ctx: Context,
     recovery: RefCell<RewindRecovery>,
 }
 
 impl Rewinder {
     /// Creates a rewinder without earlier failures.
-    pub fn new(ctx: Context) -> Rewinder {
+    pub(super) fn new(ctx: Context) -> Rewinder {
         Rewinder { ctx, recovery: RefCell::default() }
     }
 
     /// Records the result of a probe. A running server shows that its recovery works again.
-    pub fn observe(&self, instance: &Instance) {
+    pub(super) fn observe(&self, instance: &Instance) {
         if instance.is_running() {
             self.recovery.borrow_mut().succeeded();
         }
@@ -36,7 +36,7 @@ impl Rewinder {
 
     /// Rewinds to the history of `leader`. The rewind marker is durable before `pg_rewind` changes the first file, and
     /// is removed after the consistent directory has received its new state file.
-    pub async fn rewind(
+    pub(super) async fn rewind(
         &self,
         leader: &Name,
         operation: &Operation,
@@ -136,7 +136,7 @@ async fn discard_unreplayed(
 }
 
 /// Lets a former primary start after an abandoned rewind: its recovery has only extended its own timeline.
-pub fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Failure> {
+pub(crate) fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Failure> {
     let Some(end) = ctx.postgres.end_before_recovery().map_err(failure)? else { return Ok(()) };
     let timeline = Epoch(end.timeline);
     let settings = ctx.settings();
@@ -150,7 +150,11 @@ pub fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Fai
 }
 
 /// Prepares a stopped standby to follow a timeline that begins exactly after its last complete record. It needs no rewind.
-pub async fn erase_partial_record(ctx: &Context, instance: &Instance, by: Instant) -> Result<(), Failure> {
+pub(super) async fn erase_partial_record(
+    ctx: &Context,
+    instance: &Instance,
+    by: Instant,
+) -> Result<(), Failure> {
     let Instance::Stopped { data, signal: true, .. } = instance else { return Ok(()) };
     let is_switch_point =
         |node: &Node| node.view().epochs.values().any(|record| record.fork == Some(data.position));
@@ -162,13 +166,13 @@ pub async fn erase_partial_record(ctx: &Context, instance: &Instance, by: Instan
 }
 
 /// Kills programs such as `pg_rewind` that an earlier operation or agent left running on the data directory.
-pub async fn kill_leftover_programs(ctx: &Context) {
+pub(crate) async fn kill_leftover_programs(ctx: &Context) {
     if let Err(error) = ctx.postgres.kill_orphans(probe_deadline()).await {
         tracing::error!(%error, "could not kill the programs that an earlier operation left running on the data directory");
     }
 }
 
 /// The deadline for reading the diverged WAL: half of the operation's remaining time.
-pub fn report_deadline(operation: &Operation) -> Instant {
+pub(crate) fn report_deadline(operation: &Operation) -> Instant {
     deadline(Span(operation.until.since(now()).0 / 2))
 }

@@ -21,7 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// Why a method did not produce a data directory.
 #[derive(Clone)]
-pub struct MethodError {
+pub(super) struct MethodError {
     reason: String,
     /// The method is not repeated until the next reload, because each attempt would quarantine another full copy.
     is_final: bool,
@@ -29,7 +29,7 @@ pub struct MethodError {
 
 impl MethodError {
     /// A failure that a repetition would not fix.
-    pub fn permanent(reason: impl ToString) -> MethodError {
+    pub(super) fn permanent(reason: impl ToString) -> MethodError {
         MethodError { reason: reason.to_string(), is_final: true }
     }
 
@@ -55,11 +55,11 @@ struct LastFailure {
 
 /// The last failure of each method since the last reload.
 #[derive(Default)]
-pub struct Failures(RefCell<BTreeMap<String, LastFailure>>);
+pub(super) struct Failures(RefCell<BTreeMap<String, LastFailure>>);
 
 impl Failures {
     /// The failure that keeps `method` from running now, if there is one.
-    pub fn pending(&self, ctx: &Context, method: &str) -> Option<MethodError> {
+    pub(super) fn pending(&self, ctx: &Context, method: &str) -> Option<MethodError> {
         let mut failures = self.0.borrow_mut();
         let reloads = *ctx.status.reloads_completed.borrow();
         failures.retain(|_, failure| failure.reloads == reloads);
@@ -68,7 +68,7 @@ impl Failures {
     }
 
     /// Records the outcome of an attempt.
-    pub fn record(&self, ctx: &Context, method: &str, error: Option<&MethodError>) {
+    pub(super) fn record(&self, ctx: &Context, method: &str, error: Option<&MethodError>) {
         let earlier = self.0.borrow_mut().remove(method);
         if let Some(error) = error.cloned() {
             let delay = earlier.map_or(RETRY_MIN, |earlier| RETRY_MAX.min(earlier.delay * 2));
@@ -97,7 +97,7 @@ fn check_own_files(settings: &Settings, data_dir: &Path) -> Result<(), MethodErr
 
 /// Runs `argv`, and then `finish`, which checks the restored data and returns its persistent state. The data directory is
 /// vacant after a failure.
-pub async fn restore(
+pub(super) async fn restore(
     ctx: &Context,
     method: &Method,
     argv: &[String],

@@ -20,7 +20,7 @@ const REPLACED_BY_RESTORE: &str = "`primacy restore --accept` has replaced it";
 pub const REPLACED_BY_UPGRADE: &str = "`primacy upgrade-postgres` has replaced it";
 
 /// Moves the WAL and the tablespaces of a deleted data directory aside, so that a new one can use their locations.
-pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+pub(crate) async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
     if let Some(system) = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten() {
         ctx.postgres.record_leftover_wal(system.0, instant(operation.until)).await.map_err(failure)?;
     }
@@ -51,7 +51,11 @@ fn left_leaders_history(ctx: &Context, instance: &Instance, judged: Option<Posit
 }
 
 /// Quarantines the database, with a manifest that says why and what it contains.
-pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
+pub(super) async fn set_aside(
+    ctx: &Context,
+    operation: &Operation,
+    instance: &Instance,
+) -> Result<(), Failure> {
     let postgres = &ctx.postgres;
     let by = instant(operation.until);
     postgres.kill_orphans(by).await.map_err(failure)?;

@@ -20,7 +20,11 @@ use std::time::Duration;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the data directory from the upstream, with `standby_cluster.create_replica_methods`.
-pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operation) -> Result<(), Failure> {
+pub(super) async fn clone(
+    ctx: &Context,
+    creator: &ReplicaCreator,
+    operation: &Operation,
+) -> Result<(), Failure> {
     let result = async {
         let (methods, source) = methods_and_source(ctx).await?;
         creator.create_replica(&methods, source.as_ref(), operation, Origin::Remote).await
@@ -31,7 +35,7 @@ pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operatio
 }
 
 /// Rewinds a stopped standby leader to the upstream's history, unless that would discard a commit.
-pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
+pub(super) async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
     let postgres = &ctx.postgres;
     let by = instant(operation.until);
     let own = instance.data().ok_or(Failure::TooLate)?;
@@ -67,7 +71,7 @@ pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -
 }
 
 /// Refuses the rewind of a member that has missed the promotion of its cluster, unless it has the leader's WAL up to the divergence.
-pub async fn check_rewind(ctx: &Context, leader: &Name, instance: &Instance) -> Result<(), Failure> {
+pub(crate) async fn check_rewind(ctx: &Context, leader: &Name, instance: &Instance) -> Result<(), Failure> {
     let Some(own) = instance.data().filter(|own| must_verify(ctx, own)) else { return Ok(()) };
     let verdict = LocalHistory::new(ctx, own).check_member(&ctx.upstream(leader)?).await.map_err(failure)?;
     let Some(how) = difference(verdict).filter(|_| !matches!(verdict, Verdict::Rewindable(_))) else {
@@ -80,7 +84,7 @@ pub async fn check_rewind(ctx: &Context, leader: &Name, instance: &Instance) -> 
 }
 
 /// Fails if a standby leader's data directory could not be replaced, so that it stays in place.
-pub async fn check_reclone(ctx: &Context) -> Result<(), Failure> {
+pub(crate) async fn check_reclone(ctx: &Context) -> Result<(), Failure> {
     let has_data = ctx.with_node(|node| node.lease().is_some() && node.instance().data().is_some());
     if has_data == Some(true) && ctx.is_standby_cluster() {
         methods_and_source(ctx).await.map(drop)
@@ -120,7 +124,7 @@ fn is_promoting_cluster(ctx: &Context) -> bool {
 }
 
 /// Stops streaming and archive restore. Before the promotion of a standby cluster, first fetches the upstream's remaining WAL.
-pub async fn close_sources(
+pub(crate) async fn close_sources(
     ctx: &Context,
     follower: &Follower,
     archiver: &Archiver,

@@ -14,18 +14,18 @@ const ABSENCE: Span = Span::secs(25);
 const CONFIRMATION_TIMEOUT: Span = Span::secs(2);
 
 /// Reports the possible absence of the agent to the core, as a live upgrade does.
-pub struct StopLease {
+pub(super) struct StopLease {
     ctx: Context,
     is_extended: Cell<bool>,
 }
 
 impl StopLease {
-    pub fn new(ctx: Context) -> StopLease {
+    pub(super) fn new(ctx: Context) -> StopLease {
         StopLease { ctx, is_extended: Cell::new(false) }
     }
 
     /// Extends the lease if the server is large. Other servers keep their short failover time.
-    pub async fn extend(&self, guard: &GuardClient) {
+    pub(super) async fn extend(&self, guard: &GuardClient) {
         let can_extend = |node: &Node| node.is_primary(now()) && !node.is_paused() && !node.is_in_failsafe();
         if self.ctx.with_node(can_extend) != Some(true) || !self.ctx.postgres.exits_slowly() {
             return;
@@ -44,7 +44,7 @@ impl StopLease {
     }
 
     /// Returns to the configured lease.
-    pub fn restore(&self) {
+    pub(super) fn restore(&self) {
         if self.is_extended.take() {
             self.ctx.status.tell(Input::Absence(None));
         }

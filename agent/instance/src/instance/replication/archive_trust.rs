@@ -27,18 +27,18 @@ pub(super) struct ArchiveTrust {
 
 impl ArchiveTrust {
     /// Records that the standby now follows the leader of a later `timeline` than its own.
-    pub fn enter(&self, timeline: Epoch) {
+    pub(super) fn enter(&self, timeline: Epoch) {
         self.new.set(Some((timeline, now() + REPORT_TIME)));
     }
 
     /// Whether [`history`](Self::history) would now give another result.
-    pub fn has_changed(&self, ctx: &Context) -> bool {
+    pub(super) fn has_changed(&self, ctx: &Context) -> bool {
         (self.first_excluded(ctx), needs_archive(ctx)) != self.applied.get()
     }
 
     /// The timelines to fetch. If some are left out, a timeline that has no files takes their place, so that the last of the others
     /// still ends at its switch point.
-    pub fn history(&self, ctx: &Context) -> TimelineHistory {
+    pub(super) fn history(&self, ctx: &Context) -> TimelineHistory {
         let mut history = ctx.elected_history();
         let first = self.first_excluded(ctx);
         self.applied.set((first, needs_archive(ctx)));
@@ -49,7 +49,7 @@ impl ArchiveTrust {
 
     /// Keeps the standby from restoring segments that the leader has not completed. In maintenance mode, the primary may be running
     /// without an agent that publishes its position.
-    pub async fn limit(&self, ctx: &Context) -> Result<(), Error> {
+    pub(super) async fn limit(&self, ctx: &Context) -> Result<(), Error> {
         let end = |node: &Node| {
             let lsn = node.published_wal_end().0 / SEGMENT_MIN * SEGMENT_MIN;
             let is_known = !node.is_paused() || node.is_leader_current(now());
@@ -64,7 +64,7 @@ impl ArchiveTrust {
     }
 
     /// Whether the last [`history`](Self::history) must come from the archive alone.
-    pub fn forbids_streaming(&self) -> bool {
+    pub(crate) fn forbids_streaming(&self) -> bool {
         self.applied.get().1
     }
 

@@ -27,7 +27,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub fn new(ctx: Context) -> Router {
+    pub(super) fn new(ctx: Context) -> Router {
         Router {
             topic: ctx.status.upstream.writer(),
             ctx,
@@ -37,12 +37,12 @@ impl Router {
     }
 
     /// The upstream that PostgreSQL is configured for.
-    pub fn upstream(&self) -> Upstream {
+    pub(super) fn upstream(&self) -> Upstream {
         self.topic.get().upstream.clone()
     }
 
     /// Records that PostgreSQL is now configured for `upstream`.
-    pub fn connected(&self, leader: &Name, upstream: Upstream) {
+    pub(super) fn connected(&self, leader: &Name, upstream: Upstream) {
         if self.topic.update(|it| std::mem::replace(&mut it.upstream, upstream.clone())) == upstream {
             return;
         }
@@ -56,12 +56,12 @@ impl Router {
     }
 
     /// Records that PostgreSQL has no source of WAL.
-    pub fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.topic.set(UpstreamStatus { upstream: Upstream::Leader, error: None });
     }
 
     /// The upstream for following `leader` in `epoch`. `instance` is the last probe, if it follows that epoch already.
-    pub fn choose(&self, leader: &Name, epoch: Epoch, instance: Option<&Instance>) -> Upstream {
+    pub(super) fn choose(&self, leader: &Name, epoch: Epoch, instance: Option<&Instance>) -> Upstream {
         let settings = self.ctx.settings();
         let topology = self.topology(leader, epoch, instance);
         let avoided = self.fallback.borrow().avoided(now()).cloned();
@@ -95,7 +95,7 @@ impl Router {
     }
 
     /// Handles a stall of streaming from another standby. Returns whether the leader will replace that standby.
-    pub fn give_up(&self, leader: &Name, epoch: Epoch, instance: &Instance) -> bool {
+    pub(super) fn give_up(&self, leader: &Name, epoch: Epoch, instance: &Instance) -> bool {
         let Upstream::Member(member) = self.upstream() else { return false };
         if self
             .topology(leader, epoch, Some(instance))
@@ -142,7 +142,11 @@ fn has_nostream(settings: &Settings) -> bool {
 
 /// The followers to report to the core, given the standbys that are `connected` to this primary. `commits_wait` means that
 /// it has synchronous standbys.
-pub fn followers(ctx: &Context, connected: BTreeMap<Name, Lsn>, commits_wait: bool) -> BTreeMap<Name, Lsn> {
+pub(crate) fn followers(
+    ctx: &Context,
+    connected: BTreeMap<Name, Lsn>,
+    commits_wait: bool,
+) -> BTreeMap<Name, Lsn> {
     let Some(epoch) = ctx.with_node(|node| node.view().epoch()) else { return connected };
     let settings = ctx.settings();
     let topology = ctx.directory.get().topology(&settings.name, epoch);

@@ -28,7 +28,7 @@ use std::rc::Rc;
 const SPARSE_PERIOD: Span = Span::secs(2);
 
 /// The upstream of the local standby, and the state of its replication.
-pub struct Follower {
+pub(crate) struct Follower {
     ctx: Context,
     /// Written by the check of the source that is in use.
     verdict: Rc<FieldWriter<Work, Option<Verdict>>>,
@@ -55,12 +55,12 @@ pub struct Follower {
 
 impl Follower {
     /// Forgets the last comparison with the source, after the data directory has been promoted or moved away.
-    pub fn forget_verdict(&self) {
+    pub(crate) fn forget_verdict(&self) {
         self.verdict.set(None);
     }
 
     /// Creates a follower without a source.
-    pub fn new(ctx: Context) -> Follower {
+    pub(crate) fn new(ctx: Context) -> Follower {
         let verdict = Rc::new(ctx.status.work.field_writer(|it| &mut it.source_verdict));
         Follower {
             router: Router::new(ctx.clone()),
@@ -83,12 +83,12 @@ impl Follower {
     }
 
     /// The leader and epoch being followed. The WAL may arrive through another standby, or from the archive.
-    pub fn source(&self) -> Option<(Name, Epoch)> {
+    pub(crate) fn source(&self) -> Option<(Name, Epoch)> {
         self.source.borrow().clone()
     }
 
     /// Makes the standby receive the WAL of `leader`.
-    pub async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
+    pub(crate) async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
         self.completes_backup.set(false);
         self.leader_check.reset();
         if leader.as_str() == REMOTE {
@@ -113,7 +113,7 @@ impl Follower {
     }
 
     /// Stops maintaining the connection. Call this before any operation after which no WAL may be received.
-    pub fn clear_source(&self) {
+    pub(crate) fn clear_source(&self) {
         self.source.take();
         self.completes_backup.set(false);
         self.router.reset();
@@ -123,18 +123,18 @@ impl Follower {
 
     /// Before the promotion of a standby cluster: enables the upstream's archive if it continues the local WAL, and returns the command
     /// that reads it.
-    pub async fn open_remote_archive(&self, instance: &Instance) -> Option<String> {
+    pub(crate) async fn open_remote_archive(&self, instance: &Instance) -> Option<String> {
         self.remote.open_archive(instance.data()?).await
     }
 
     /// Makes the next [`maintain`](Self::maintain) rewrite the connection settings, if there is a source.
-    pub fn settings_changed(&self) {
+    pub(crate) fn settings_changed(&self) {
         self.outdated.set(true);
     }
 
     /// Whether neither the leader nor the archive has the WAL that the standby needs next. This is never reported while
     /// replay is paused: no WAL arrives then anyway, and a re-clone could destroy rows that an operator is rescuing.
-    pub fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
+    pub(crate) fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
         self.source.borrow().is_some()
             && (self.wal_search.is_wal_missing()
                 || self.remote.is_rewindable()
@@ -144,12 +144,12 @@ impl Follower {
     }
 
     /// Whether `restore_command` is running and may have to be suspended soon.
-    pub fn needs_fast_probes(&self) -> bool {
+    pub(crate) fn needs_fast_probes(&self) -> bool {
         self.restore.borrow().is_urgent() || self.remote.is_verifying() || self.leader_check.is_running()
     }
 
     /// Records the result of a probe.
-    pub fn observe(&self, instance: &Instance, replay_paused: bool) {
+    pub(crate) fn observe(&self, instance: &Instance, replay_paused: bool) {
         self.replay.borrow_mut().observe(replay_paused);
         let mut stall = self.stall.borrow_mut();
         if self.router.upstream() == Upstream::Archive || self.delay.has_local_wal() {
@@ -165,7 +165,7 @@ impl Follower {
     }
 
     /// Repairs replication if necessary. Call this only between operations, because one may be closing the WAL sources.
-    pub async fn maintain(&self, instance: &Instance) {
+    pub(crate) async fn maintain(&self, instance: &Instance) {
         self.report_low_limits().await;
         self.delay.refresh(instance).await;
         if self.source().is_some_and(|(leader, _)| leader.as_str() == REMOTE) {

@@ -29,7 +29,7 @@ pub(super) const DIVERGED_INTERVAL: Span = Span::secs(15);
 
 /// The local WAL, which a source has to continue.
 #[derive(Clone)]
-pub struct LocalHistory {
+pub(crate) struct LocalHistory {
     pub postgres: Postgres,
     pub data: Data,
     /// This cluster has written the last timeline.
@@ -40,7 +40,7 @@ pub struct LocalHistory {
 
 impl LocalHistory {
     /// Describes the data directory with the WAL of `data`.
-    pub fn new(ctx: &Context, data: &Data) -> LocalHistory {
+    pub(crate) fn new(ctx: &Context, data: &Data) -> LocalHistory {
         let wrote = ctx.with_node(|node| standby_cluster::has_written(node.view(), data)).unwrap_or(true);
         // A backup has no WAL of its own that a source could lack.
         let wrote = wrote && !ctx.status.work.get().is_fresh_backup;
@@ -54,7 +54,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// If that member cannot be read, or belongs to another database system.
-    pub async fn check_member(&self, member: &Upstream) -> Result<Verdict, Error> {
+    pub(crate) async fn check_member(&self, member: &Upstream) -> Result<Verdict, Error> {
         let history = self.postgres.source_history(member, deadline(CHECK_TIMEOUT)).await?;
         if history.system_id != self.data.system.0 {
             return Err(Error::Unfit("the leader belongs to another database system".to_owned()));
@@ -66,7 +66,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// If either WAL cannot be read.
-    pub async fn check_server(&self, server: &Upstream, theirs: &Data) -> Result<Verdict, Error> {
+    pub(crate) async fn check_server(&self, server: &Upstream, theirs: &Data) -> Result<Verdict, Error> {
         let own = with_ancestors(&self.data, theirs);
         let end = common_end(&own, theirs);
         let by = deadline(CHECK_TIMEOUT);
@@ -108,7 +108,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// If the local WAL or the configuration cannot be read.
-    pub async fn check_archive(&self, command: &str) -> Result<Verdict, Error> {
+    pub(crate) async fn check_archive(&self, command: &str) -> Result<Verdict, Error> {
         let archive = self.archive(command).await?;
         let by = deadline(CHECK_TIMEOUT);
         let own = &self.data;
@@ -150,7 +150,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// If the configuration cannot be read.
-    pub async fn check_latest_timeline(&self, command: &str) -> Result<Verdict, Error> {
+    pub(crate) async fn check_latest_timeline(&self, command: &str) -> Result<Verdict, Error> {
         let archive = self.archive(command).await?;
         let own = &self.data;
         let latest = archive::latest_history(&archive, own.position.epoch, deadline(CHECK_TIMEOUT)).await;
@@ -166,7 +166,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// If the archive that `command` reads is unavailable.
-    pub async fn bridge_placeholders(self, command: String) -> Result<Verdict, Error> {
+    pub(crate) async fn bridge_placeholders(self, command: String) -> Result<Verdict, Error> {
         let archive = self.archive(&command).await?;
         archive.bridge_placeholders(wal_position(self.data.position), deadline(CHECK_TIMEOUT)).await?;
         Ok(Verdict::Behind)
@@ -176,7 +176,7 @@ impl LocalHistory {
     ///
     /// # Errors
     /// As [`LocalHistory::check_archive`].
-    pub async fn check_and_bridge(self, command: String) -> Result<Verdict, Error> {
+    pub(crate) async fn check_and_bridge(self, command: String) -> Result<Verdict, Error> {
         let verdict = self.check_archive(&command).await?;
         if verdict == Verdict::Continues {
             // After a failure, recovery fetches them itself.
@@ -196,7 +196,7 @@ impl LocalHistory {
 }
 
 /// Whether this member, with the WAL `own`, has to compare that with its leader's.
-pub fn must_verify(ctx: &Context, own: &Data) -> bool {
+pub(crate) fn must_verify(ctx: &Context, own: &Data) -> bool {
     let me = &ctx.settings().name;
     ctx.with_node(|node| standby_cluster::must_verify(node.view(), me, node.persistent_state().copy, own))
         .unwrap_or(false)
@@ -226,7 +226,7 @@ fn with_ancestors(own: &Data, source: &Data) -> Data {
 }
 
 /// The position after which a source lacks the WAL `own`, if `verdict` names one.
-pub fn parting_point(verdict: Verdict, own: &Data) -> Option<Position> {
+pub(crate) fn parting_point(verdict: Verdict, own: &Data) -> Option<Position> {
     match verdict {
         Verdict::Rewindable(point) | Verdict::Diverged(point) => Some(point),
         Verdict::Reused(timeline) => own.forks.get(&timeline).copied(),
@@ -235,7 +235,7 @@ pub fn parting_point(verdict: Verdict, own: &Data) -> Option<Position> {
 }
 
 /// How the local WAL differs from that of a source, as the end of a sentence; `None` if it does not.
-pub fn difference(verdict: Verdict) -> Option<String> {
+pub(crate) fn difference(verdict: Verdict) -> Option<String> {
     match verdict {
         Verdict::Rewindable(point) | Verdict::Diverged(point) => Some(format!("at {point}")),
         Verdict::Reused(timeline) => Some(format!("on timeline {timeline}, whose number both have used")),
@@ -257,36 +257,39 @@ pub(super) struct SourceCheck {
 
 impl SourceCheck {
     /// The last result; `None` if there is none.
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub(super) fn verdict(&self) -> Option<Verdict> {
         self.verdict.get()
     }
 
-    pub fn has_passed(&self) -> bool {
+    pub(super) fn has_passed(&self) -> bool {
         self.verdict() == Some(Verdict::Continues)
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.verdict().is_some_and(Verdict::needs_repair)
     }
 
     /// Whether the first result is awaited.
-    pub fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.verdict().is_none() && self.task.borrow().is_some()
     }
 
     /// Whether any result is awaited.
-    pub fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.task.borrow().is_some()
     }
 
-    pub fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.task.take().inspect(JoinHandle::abort);
         self.verdict.take();
         self.next.take();
     }
 
     /// Collects a result, or starts `check` if that is due. Returns whether the verdict has changed.
-    pub async fn poll(&self, check: impl Future<Output = Result<Verdict, Error>> + Send + 'static) -> bool {
+    pub(super) async fn poll(
+        &self,
+        check: impl Future<Output = Result<Verdict, Error>> + Send + 'static,
+    ) -> bool {
         let finished = self.task.borrow_mut().take_if(|task| task.is_finished());
         let Some(task) = finished else {
             if !self.has_passed() && now() >= self.next.get() {
@@ -307,20 +310,20 @@ impl SourceCheck {
     }
 
     /// Runs `check` now, in place of one in the background.
-    pub async fn run(&self, check: impl Future<Output = Result<Verdict, Error>>) {
+    pub(super) async fn run(&self, check: impl Future<Output = Result<Verdict, Error>>) {
         self.reset();
         self.verdict.set(check.await.ok());
     }
 
     /// Like [`poll`](Self::poll), for the archive that `command` reads. Without a command, nothing is checked.
-    pub async fn poll_archive(&self, local: LocalHistory, command: Option<String>) -> bool {
+    pub(crate) async fn poll_archive(&self, local: LocalHistory, command: Option<String>) -> bool {
         let Some(command) = command else { return false };
         self.poll(async move { local.check_archive(&command).await }).await
     }
 
     /// For the check of an archive: whether PostgreSQL may read it. A verified server is enough while the archive has nothing to
     /// compare, and that is then not checked again.
-    pub fn admits_archive(&self, has_verified_server: bool) -> bool {
+    pub(crate) fn admits_archive(&self, has_verified_server: bool) -> bool {
         if has_verified_server && self.verdict() == Some(Verdict::Behind) {
             self.verdict.set(Some(Verdict::Continues));
         }

@@ -23,29 +23,29 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    pub fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> LeaderCheck {
+    pub(super) fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> LeaderCheck {
         let (leader, archive, was_streaming, restricts) = Default::default();
         LeaderCheck { ctx, verdict, leader, archive, was_streaming, restricts }
     }
 
-    pub fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.leader.reset();
         self.archive.reset();
         self.was_streaming.take();
     }
 
     /// Whether the member has diverged from its leader.
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.leader.has_failed()
     }
 
     /// Whether the next probe may be able to open a source.
-    pub fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.leader.is_running() || self.archive.is_running()
     }
 
     /// Removes the sources that are not verified.
-    pub fn restrict(&self, sources: &mut WalSources) {
+    pub(super) fn restrict(&self, sources: &mut WalSources) {
         let own = self.ctx.with_node(|node| node.instance().data().cloned()).flatten();
         let applies = own.map_or(self.ctx.is_standby_cluster(), |own| must_verify(&self.ctx, &own));
         self.restricts.set(applies);
@@ -58,7 +58,7 @@ impl LeaderCheck {
     }
 
     /// Advances the checks of the archive and, if the member `streams`, of `leader`. Returns whether the sources may change.
-    pub async fn poll(&self, leader: &Name, instance: &Instance, streams: bool) -> bool {
+    pub(super) async fn poll(&self, leader: &Name, instance: &Instance, streams: bool) -> bool {
         let Instance::Standby { data, streaming, .. } = instance else { return false };
         if !must_verify(&self.ctx, data) {
             self.reset();

@@ -77,7 +77,7 @@ struct Tracker {
 }
 
 /// Passes the cached addresses to the adapter, and starts a task that keeps them current.
-pub fn track(ctx: Context) {
+pub(crate) fn track(ctx: Context) {
     let cache = ctx.run_dir.join(addresses::FILE);
     let Cache { members: known, urls } =
         format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();

@@ -21,7 +21,7 @@ pub(super) struct ReceiverWatch {
 
 impl ReceiverWatch {
     /// `streaming` means that the receiver is connected to the present upstream.
-    pub async fn maintain(&self, ctx: &Context, streaming: bool) {
+    pub(super) async fn maintain(&self, ctx: &Context, streaming: bool) {
         if now() < self.due.get() {
             return;
         }

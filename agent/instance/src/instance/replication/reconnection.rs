@@ -23,7 +23,7 @@ const SETTLING_TIME: Span = Span::millis(100);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Frees the slot of each silent standby as soon as its agent says that it has lost the stream. Never ends.
-pub async fn release_slots(ctx: Context) {
+pub(crate) async fn release_slots(ctx: Context) {
     loop {
         ctx.postgres.watch_standbys(ctx.directory.get().last_seen.keys().cloned().collect());
         for member in ctx.postgres.silent_standbys() {
@@ -40,7 +40,7 @@ pub async fn release_slots(ctx: Context) {
 }
 
 /// Ends the queries that keep this standby from reconnecting while commits wait for it. Never ends.
-pub async fn end_conflicts(ctx: Context) {
+pub(crate) async fn end_conflicts(ctx: Context) {
     let mut needed_since = None;
     let mut cut_since = None;
     loop {

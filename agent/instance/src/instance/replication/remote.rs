@@ -79,7 +79,7 @@ enum Finding {
 }
 
 impl Remote {
-    pub fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> Remote {
+    pub(super) fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
         let (replayed, diverged, archive, branch, bridge) = Default::default();
         Remote {
@@ -103,12 +103,12 @@ impl Remote {
     }
 
     /// Whether a rewind would let this member follow the upstream, and would discard no commit.
-    pub fn is_rewindable(&self) -> bool {
+    pub(crate) fn is_rewindable(&self) -> bool {
         self.rewindable.get()
     }
 
     /// Makes PostgreSQL replicate from the configured upstream. It reads a server or the archive only once that has been verified.
-    pub async fn connect(&self, by: Instant) -> Result<(), Failure> {
+    pub(super) async fn connect(&self, by: Instant) -> Result<(), Failure> {
         let settings = self.ctx.settings();
         let cluster = configured(&settings)?;
         let previous = self.applied.take();
@@ -133,7 +133,7 @@ impl Remote {
     }
 
     /// Records that PostgreSQL no longer replicates from the upstream.
-    pub fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.applied.take();
         self.archive.reset();
         self.bridge.reset();
@@ -141,7 +141,7 @@ impl Remote {
     }
 
     /// Completes the check of the archive, so that a promotion fetches the last WAL from it. Returns the command that reads it.
-    pub async fn open_archive(&self, own: &Data) -> Option<String> {
+    pub(crate) async fn open_archive(&self, own: &Data) -> Option<String> {
         let settings = self.applied.borrow().clone()?;
         let command = restore_command(&settings)?;
         if !self.archive.has_passed() {
@@ -170,7 +170,7 @@ impl Remote {
     }
 
     /// Whether the next probe may be able to start streaming.
-    pub fn is_verifying(&self) -> bool {
+    pub(crate) fn is_verifying(&self) -> bool {
         !self.is_verified() && self.check.borrow().is_some() || self.archive.is_busy()
     }
 
@@ -180,7 +180,7 @@ impl Remote {
 
     /// Applies changed settings, verifies the upstream, and reports a stall. Without a `standby_cluster` section the sources stay as
     /// they are, so that the promotion can still fetch the last WAL.
-    pub async fn maintain(&self, instance: &Instance) {
+    pub(super) async fn maintain(&self, instance: &Instance) {
         let settings = self.ctx.settings();
         let (Instance::Standby { data, ready, .. }, Some(cluster)) = (instance, &settings.standby_cluster)
         else {
@@ -321,7 +321,7 @@ impl Remote {
 }
 
 /// The `standby_cluster` section.
-pub fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
+pub(crate) fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
     settings.standby_cluster.clone().ok_or_else(|| Failure::Other(NOT_CONFIGURED.into()))
 }
 
@@ -371,7 +371,7 @@ fn servers(cluster: &StandbyCluster) -> impl Iterator<Item = Upstream> {
 ///
 /// # Errors
 /// Describes the problem and its remedy.
-pub async fn find_server(
+pub(crate) async fn find_server(
     postgres: &Postgres,
     cluster: &StandbyCluster,
     expected: Option<SystemId>,
@@ -454,7 +454,7 @@ async fn examine(
 }
 
 /// Whether the WAL of `own` after `point` is known to hold no commit and no prepared transaction.
-pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bool {
+pub(crate) async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bool {
     let loss = measure(postgres, own, point).await;
     loss.is_some_and(|loss| loss.transactions + loss.prepared == 0 && loss.missing.is_empty())
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps the status current. Never ends.
-pub async fn run(ctx: Context) {
+pub(crate) async fn run(ctx: Context) {
     let topic = ctx.status.extra.replay_conflict.writer();
     let mut last = None;
     let mut was_found = false;
@@ -64,7 +64,7 @@ fn leader_to_ask(node: &Node, replayed: Lsn) -> Option<Name> {
 
 /// Tells the node if a member has flushed more of the timeline than this primary has written. Its position would acknowledge commits
 /// that it never replays. Only maintenance mode lets an operator start such a primary.
-pub async fn compare_followers(ctx: &Context, probe: &ServerStatus, by: Instant) {
+pub(crate) async fn compare_followers(ctx: &Context, probe: &ServerStatus, by: Instant) {
     let Some(node) = ctx.status.node().filter(|node| node.is_paused() && !probe.in_recovery) else { return };
     let members =
         probe.followers.iter().filter(|(name, _)| node.view().members.contains_key(&name.as_str().into()));

@@ -22,7 +22,7 @@ pub(super) struct DelayWatch {
 }
 
 impl DelayWatch {
-    pub fn new(ctx: Context) -> DelayWatch {
+    pub(super) fn new(ctx: Context) -> DelayWatch {
         // Publish a configured delay before the first connection, or the leader would list this standby as a candidate.
         let settings = ctx.settings();
         let parameters = [&settings.postgres.replica.parameters, &settings.postgres.parameters];
@@ -35,12 +35,12 @@ impl DelayWatch {
     }
 
     /// Whether the standby is disconnected because it has not replayed its local WAL yet.
-    pub fn has_local_wal(&self) -> bool {
+    pub(super) fn has_local_wal(&self) -> bool {
         self.topic.get().awaits_replay
     }
 
     /// Queries the server if that is due. Without SQL, the last answer stays valid.
-    pub async fn refresh(&self, instance: &Instance) {
+    pub(super) async fn refresh(&self, instance: &Instance) {
         let Instance::Standby { source, streaming, .. } = instance else {
             self.queried_at.set(None);
             self.topic.update(|it| it.awaits_replay = false);
@@ -60,7 +60,7 @@ impl DelayWatch {
     }
 
     /// Reads the delay from the server, and publishes whether there is one.
-    pub async fn query(&self) {
+    pub(super) async fn query(&self) {
         let Ok(status) = self.ctx.postgres.delay_status(probe_deadline()).await else { return };
         self.queried_at.set(Some(now()));
         self.delay.borrow_mut().observe(status.configured, status.waiting, Lsn(status.replayed));

@@ -23,17 +23,17 @@ pub(super) struct RestoreWatch {
 
 impl RestoreWatch {
     /// Whether the next probe may have to suspend the command.
-    pub fn is_urgent(&self) -> bool {
+    pub(super) fn is_urgent(&self) -> bool {
         self.command.is_some() && self.suspensions == 0
     }
 
     /// Whether the command was suspended and has not been enabled again.
-    pub fn is_suspended(&self) -> bool {
+    pub(super) fn is_suspended(&self) -> bool {
         self.suspensions > 0
     }
 
     /// Records the pid of the running command, if any. Returns whether the command has timed out and must be suspended.
-    pub fn observe(&mut self, running: Option<u32>, now: Time) -> bool {
+    pub(super) fn observe(&mut self, running: Option<u32>, now: Time) -> bool {
         self.command =
             running.map(|pid| self.command.filter(|(known, _)| *known == pid).unwrap_or((pid, now)));
         let timeout = FIRST_TIMEOUT + TIMEOUT_STEP.times(self.suspensions);

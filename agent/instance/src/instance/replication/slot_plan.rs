@@ -41,7 +41,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub fn new(ctx: &Context, retention: &mut SlotRetention) -> Plan {
+    pub(super) fn new(ctx: &Context, retention: &mut SlotRetention) -> Plan {
         let settings = ctx.settings();
         let view = ctx.status.view();
         let contents = ctx.directory.get();

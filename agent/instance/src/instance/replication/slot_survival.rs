@@ -11,7 +11,7 @@ use primacy_postgres::{Error, Instant, SlotList, StoredSlot, slot_name};
 use std::collections::BTreeMap;
 
 /// The slots in the data directory, except those of the members and of the agent.
-pub fn consumers_slots(ctx: &Context) -> Result<Vec<StoredSlot>, Error> {
+pub(crate) fn consumers_slots(ctx: &Context) -> Result<Vec<StoredSlot>, Error> {
     let mut own = ctx.postgres.managed_slots()?;
     own.retain(|name| !ctx.settings().slots.permanent.contains(name));
     own.extend(ctx.directory.get().last_seen.keys().map(|name| slot_name(name)));
@@ -26,7 +26,7 @@ pub fn consumers_slots(ctx: &Context) -> Result<Vec<StoredSlot>, Error> {
 }
 
 /// The slots and WAL positions of the electable standbys that answer by the deadline.
-pub async fn ask_standbys(ctx: &Context, quorum: &Quorum, by: Instant) -> BTreeMap<Name, SlotList> {
+pub(crate) async fn ask_standbys(ctx: &Context, quorum: &Quorum, by: Instant) -> BTreeMap<Name, SlotList> {
     let ask = async |name: &Name| {
         let list = ctx.postgres.list_slots_on(&ctx.upstream(name).ok()?, by).await.ok()?;
         list.timeline.is_none().then(|| (name.clone(), list))
@@ -35,7 +35,11 @@ pub async fn ask_standbys(ctx: &Context, quorum: &Quorum, by: Instant) -> BTreeM
 }
 
 /// Compares the primary's `slots` with the standbys. The primary's WAL is not examined.
-pub fn inventory(ctx: &Context, slots: &[StoredSlot], standbys: &BTreeMap<Name, SlotList>) -> Inventory {
+pub(crate) fn inventory(
+    ctx: &Context,
+    slots: &[StoredSlot],
+    standbys: &BTreeMap<Name, SlotList>,
+) -> Inventory {
     let mut inventory = Inventory {
         slots: Some(slots.iter().map(|slot| slot.name.clone()).collect()),
         ..Inventory::default()

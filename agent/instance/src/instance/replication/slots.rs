@@ -32,7 +32,7 @@ const PERMANENT_INTERVAL: Span = Span::millis(1_500);
 const BRIEF_TIMEOUT: Span = Span::millis(300);
 
 /// Runs the slot upkeep in a background task, so that probes never wait for it.
-pub struct SlotManager {
+pub(crate) struct SlotManager {
     health: Arc<Health>,
     ctx: Context,
     retention: RefCell<SlotRetention>,
@@ -100,7 +100,7 @@ impl Worker {
 
 impl SlotManager {
     /// Creates a manager that has not seen any member yet, and starts the check for what a failover would lose.
-    pub fn new(ctx: Context) -> SlotManager {
+    pub(crate) fn new(ctx: Context) -> SlotManager {
         spawn_permanent(unreplicated::run(ctx.clone()));
         SlotManager {
             health: ctx.status.logical_slots.writer().into(),
@@ -111,7 +111,7 @@ impl SlotManager {
     }
 
     /// Starts a round of upkeep if one is due. `is_primary` may be newer than the last probe, which found `instance`.
-    pub fn maintain(&self, instance: &Instance, is_primary: bool) {
+    pub(crate) fn maintain(&self, instance: &Instance, is_primary: bool) {
         let inputs = (self.plan(), matches!(instance, Instance::Standby { streaming: true, .. }));
         let mut rounds = self.rounds.borrow_mut();
         if rounds.is_primary != is_primary {
@@ -134,7 +134,7 @@ impl SlotManager {
     }
 
     /// Updates the settings of PostgreSQL that depend on the slots. Returns whether a standby must start or stop using its slot.
-    pub async fn configure(&self, instance: &Instance) -> bool {
+    pub(crate) async fn configure(&self, instance: &Instance) -> bool {
         let postgres = &self.ctx.postgres;
         let settings = self.ctx.settings();
         let plan = self.plan();
@@ -167,7 +167,7 @@ impl SlotManager {
     }
 
     /// Prepares the slots of a stopped server for its start as a standby.
-    pub async fn before_standby_start(&self) {
+    pub(crate) async fn before_standby_start(&self) {
         self.rounds.take();
         if let Err(error) = logical_transitions::before_start(&self.ctx, &self.health, &self.plan()).await {
             tracing::warn!(%error, "could not copy the logical slots before the start; trying again afterwards");
@@ -175,7 +175,7 @@ impl SlotManager {
     }
 
     /// Stops the work on copies, which could delay the promotion.
-    pub async fn before_promotion(&self) {
+    pub(crate) async fn before_promotion(&self) {
         self.rounds.take();
         if !self.ctx.settings().slots.logical.is_empty()
             && let Err(error) = self.ctx.postgres.end_slot_sessions(deadline(BRIEF_TIMEOUT)).await
@@ -185,7 +185,7 @@ impl SlotManager {
     }
 
     /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
-    pub async fn after_promotion(&self, instance: &Instance) {
+    pub(crate) async fn after_promotion(&self, instance: &Instance) {
         // The quorum record has the upstream's timeline until a primary is activated, however many attempts that takes.
         let replaces_upstream = |node: &Node| {
             node.view()

@@ -69,14 +69,14 @@ pub(super) struct WalSearch(RefCell<Search>);
 
 impl WalSearch {
     /// Starts a search unless one is running, and collects the result if it is available within [`INLINE_WAIT`].
-    pub async fn poll(&self, postgres: Postgres, source: Upstream, history: TimelineHistory) {
+    pub(super) async fn poll(&self, postgres: Postgres, source: Upstream, history: TimelineHistory) {
         let search =
             async move { postgres.source_lacks_wal(&source, &history, Instant::now() + TIMEOUT).await };
         self.poll_with(search).await;
     }
 
     /// Like [`poll`](Self::poll), with another way to find out whether the WAL is gone.
-    pub async fn poll_with(&self, search: impl Future<Output = Result<bool, Error>> + Send + 'static) {
+    pub(crate) async fn poll_with(&self, search: impl Future<Output = Result<bool, Error>> + Send + 'static) {
         if self.0.borrow_mut().begin(search) {
             let end = now() + INLINE_WAIT;
             while !self.0.borrow().is_finished() && now() < end {
@@ -90,17 +90,17 @@ impl WalSearch {
     }
 
     /// Whether neither the source nor the archive has the WAL that is needed next.
-    pub fn is_wal_missing(&self) -> bool {
+    pub(crate) fn is_wal_missing(&self) -> bool {
         self.0.borrow().wal_missing
     }
 
     /// Why the last search was inconclusive, if it was.
-    pub fn error(&self) -> Option<String> {
+    pub(super) fn error(&self) -> Option<String> {
         self.0.borrow().error.clone()
     }
 
     /// Discards the result and aborts a running search, because they describe an earlier replication connection.
-    pub fn reset(&self) {
+    pub(super) fn reset(&self) {
         self.0.take();
     }
 }

@@ -109,7 +109,7 @@ impl Check {
     }
 
     /// Whether this member should claim the job now.
-    pub fn is_due(self, context: &Context, taken: &[BackupSet]) -> bool {
+    pub(super) fn is_due(self, context: &Context, taken: &[BackupSet]) -> bool {
         let is_possible = context.settings.standby_cluster.is_none() && !taken.is_empty();
         is_possible
             && is_suitable(context)
@@ -131,7 +131,7 @@ impl Check {
     }
 
     /// Claims the job, runs it, and stores its result. It does nothing if another member was faster.
-    pub async fn run(self, context: Context, taken: Vec<BackupSet>) {
+    pub(super) async fn run(self, context: Context, taken: Vec<BackupSet>) {
         let me = context.settings.name.as_str();
         let claim = |record: &mut Record| {
             let scheduled = self.scheduled(&context, &taken, record)?;

@@ -32,28 +32,28 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub fn send(&self, event: Event) {
+    pub(super) fn send(&self, event: Event) {
         // The worker owns both the receiver and the jobs.
         let _ = self.events.send(event);
     }
 
-    pub fn tool(&self) -> PgBackRest {
+    pub(super) fn tool(&self) -> PgBackRest {
         PgBackRest::of_member(&self.settings, self.backup.clone())
     }
 
     /// The record of `queue`, as the watch has last delivered it.
-    pub fn record(&self, queue: Queue) -> Record {
+    pub(super) fn record(&self, queue: Queue) -> Record {
         queue.find(&self.agent.directory.get().notes)
     }
 
     /// When the last check of the checksums has ended, if it has found damage.
-    pub fn damage_found(&self) -> Option<i64> {
+    pub(super) fn damage_found(&self) -> Option<i64> {
         let record = self.record(Queue::Checks);
         record.has_found_damage.then_some(record.ended)
     }
 
     /// Reads this cluster's backups, and tells the worker the result.
-    pub async fn read_repository(&self) -> anyhow::Result<Vec<BackupSet>> {
+    pub(crate) async fn read_repository(&self) -> anyhow::Result<Vec<BackupSet>> {
         let answer = timeout(TIME_LIMIT, self.tool().stanza()).await;
         let stanza = answer.context("the repository does not answer").flatten();
         let is_missing = matches!(stanza, Ok(None));
@@ -83,7 +83,7 @@ impl Context {
     }
 
     /// Logs the `result` of a job, and ends its `claim` in the store.
-    pub async fn finish(&self, queue: Queue, claim: &Claim, result: anyhow::Result<String>) {
+    pub(super) async fn finish(&self, queue: Queue, claim: &Claim, result: anyhow::Result<String>) {
         let has_found_damage = result.as_ref().is_err_and(|error| error.is::<Damaged>());
         let result = result.map_err(|error| format!("{error:#}"));
         let kind = match queue {

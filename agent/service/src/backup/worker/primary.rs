@@ -93,7 +93,7 @@ pub(super) struct Work {
 
 impl Work {
     /// `None` if there is nothing to do.
-    pub fn due(context: &Context, state: &State, epoch: u32) -> Option<Work> {
+    pub(super) fn due(context: &Context, state: &State, epoch: u32) -> Option<Work> {
         let record = context.record(Queue::Backups);
         let change = StanzaChange::needed(context, state, &record);
         if change.is_none() && !has_backup_work(context, &state.taken, state.gap_found, &record) {
@@ -109,7 +109,7 @@ impl Work {
         })
     }
 
-    pub async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         if let Some(change) = self.change.take() {
             self.change_stanza(change).await;
         }

@@ -47,7 +47,7 @@ pub(super) enum Event {
 }
 
 impl State {
-    pub fn apply(&mut self, event: Event) {
+    pub(super) fn apply(&mut self, event: Event) {
         match event {
             Event::Read(backups) => {
                 self.taken = backups;
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Only a primary with a backup reports what can be recovered.
-    pub fn forget_coverage(&mut self) {
+    pub(crate) fn forget_coverage(&mut self) {
         self.record_coverage(Coverage::default(), 0);
     }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// Lists the changes to the `pg_hba.conf` and `pg_ident.conf` that the server has used. `stored` says whether the
 /// cluster has a dynamic configuration; without one, `bootstrap.dcs` has never applied and must not change access.
-pub fn compare(postgres: &Postgres, [hba, ident]: [&Path; 2], stored: bool, report: &mut Report) {
+pub(super) fn compare(postgres: &Postgres, [hba, ident]: [&Path; 2], stored: bool, report: &mut Report) {
     let before =
         report.check(read(hba)).map(|bytes| rules(&String::from_utf8_lossy(&bytes))).unwrap_or_default();
     let roles = configured(postgres, &postgres.hba, |role| &role.hba, &before);
@@ -33,7 +33,7 @@ pub fn compare(postgres: &Postgres, [hba, ident]: [&Path; 2], stored: bool, repo
 }
 
 /// Keeps a copy of the `pg_hba.conf` in use if configured lines replace any of its own.
-pub fn save_replaced(operator: &dyn Operator, postgres: &Postgres, hba: &Path) -> anyhow::Result<()> {
+pub(crate) fn save_replaced(operator: &dyn Operator, postgres: &Postgres, hba: &Path) -> anyhow::Result<()> {
     let bytes = read(hba)?;
     let kept = postgres.data_dir.join("pg_hba.conf.before-primacy");
     let before = rules(&String::from_utf8_lossy(&bytes));

@@ -10,7 +10,12 @@ use crate::offline::former::{self, LastLeader};
 use crate::peer::contact::{Contacts, Port};
 
 /// Adds the obstacles to `report`, and returns the answers of the other members.
-pub async fn check(source: &Source, local: &Candidate, args: &Adoption<'_>, report: &mut Report) -> Contacts {
+pub(super) async fn check(
+    source: &Source,
+    local: &Candidate,
+    args: &Adoption<'_>,
+    report: &mut Report,
+) -> Contacts {
     let Source { settings, snapshot, keys, .. } = source;
     let me = settings.name.as_str();
     if keys.in_v2 && !keys.members().is_empty() {
@@ -40,7 +45,7 @@ pub async fn check(source: &Source, local: &Candidate, args: &Adoption<'_>, repo
 }
 
 /// The last leader, if the store or an earlier `primacy remove` has recorded one.
-pub fn last_leader(source: &Source, local: &Candidate) -> Option<LastLeader> {
+pub(super) fn last_leader(source: &Source, local: &Candidate) -> Option<LastLeader> {
     let stored = LastLeader::in_store(&source.snapshot, &source.keys);
     stored.or_else(|| LastLeader::saved(&source.settings)).filter(|last| last.system == local.data.system)
 }

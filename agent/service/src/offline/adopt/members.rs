@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The state of the program that serves a member's REST port. No request is sent, so TLS or authentication settings
 /// cannot hide it.
-pub async fn manager_at(address: &Address) -> Manager {
+pub(super) async fn manager_at(address: &Address) -> Manager {
     match Port::probe(address).await {
         Port::Open => Manager::Running,
         Port::Closed => Manager::Stopped,
@@ -30,7 +30,11 @@ async fn manager(api_url: Option<&str>) -> Manager {
 }
 
 /// Every other member of which the store or the primary has a trace.
-pub async fn peers(source: &Source, server: &RunningServer, excluded: &[String]) -> BTreeMap<Name, Peer> {
+pub(super) async fn peers(
+    source: &Source,
+    server: &RunningServer,
+    excluded: &[String],
+) -> BTreeMap<Name, Peer> {
     let me = source.settings.name.as_str();
     let mut known = source.keys.known_members();
     known.insert(me.to_owned(), None);

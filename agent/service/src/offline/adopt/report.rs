@@ -40,7 +40,7 @@ impl Report {
     }
 
     /// Fails unless the adoption can proceed.
-    pub fn require_clear(&self) -> Result<(), Failure> {
+    pub(crate) fn require_clear(&self) -> Result<(), Failure> {
         if self.blockers.is_empty() && self.steps.is_empty() {
             return Ok(());
         }
@@ -51,7 +51,7 @@ impl Report {
     }
 
     /// Tells the operator about the changes that the adoption is making.
-    pub fn announce_changes(&self, operator: &dyn Operator) {
+    pub(crate) fn announce_changes(&self, operator: &dyn Operator) {
         Some(self.changes()).filter(|it| !it.is_empty()).inspect(|it| operator.notify(it.trim_end()));
     }
 

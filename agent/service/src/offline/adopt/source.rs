@@ -34,7 +34,7 @@ pub struct Adoption<'a> {
 }
 
 /// The cluster as the store shows it, and this member's settings in it.
-pub struct Source {
+pub(super) struct Source {
     /// The member's file, combined with the dynamic configuration if that is valid.
     pub settings: Settings,
     /// The v3 keyspace.
@@ -47,7 +47,7 @@ pub struct Source {
 
 impl Source {
     /// Reads the store. An invalid dynamic configuration is a blocker.
-    pub async fn read(args: &Adoption<'_>, report: &mut Report) -> Result<Source, Failure> {
+    pub(super) async fn read(args: &Adoption<'_>, report: &mut Report) -> Result<Source, Failure> {
         let settings = args.settings.clone();
         let snapshot = read_store(&settings).await?;
         let keys = former::read_keys(&settings, &snapshot).await?;
@@ -59,18 +59,18 @@ impl Source {
     }
 
     /// Whether the cluster is in maintenance mode.
-    pub fn is_paused(&self) -> bool {
+    pub(super) fn is_paused(&self) -> bool {
         self.dynamic.as_ref().is_some_and(|section| pause::details(section).is_some())
     }
 
     /// The system identifier in Patroni's `initialize` key.
-    pub fn system(&self) -> Option<SystemId> {
+    pub(super) fn system(&self) -> Option<SystemId> {
         self.keys.text("initialize")?.parse().ok().map(SystemId)
     }
 
     /// Checks the configuration, and lists how it changes the local instance. `server` is the running server if the
     /// adoption will not restart it. Returns the `pg_hba.conf` that the instance has used.
-    pub async fn compare(
+    pub(super) async fn compare(
         &self,
         args: &Adoption<'_>,
         local: &Candidate,
@@ -113,7 +113,7 @@ impl Source {
     }
 
     /// The message for a data directory that cannot be adopted.
-    pub fn explain(&self, refusal: Refusal, local: &Candidate) -> String {
+    pub(super) fn explain(&self, refusal: Refusal, local: &Candidate) -> String {
         match refusal {
             Refusal::OtherSystem(cluster) => format!(
                 "the data directory has system identifier {}, but the cluster in {STORE} has {cluster}; correct scope or \
@@ -146,7 +146,7 @@ impl Source {
 }
 
 /// The main configuration file of a stopped server.
-pub fn former_config(settings: &Settings) -> PathBuf {
+pub(crate) fn former_config(settings: &Settings) -> PathBuf {
     let outside = settings.postgres.former_conf.clone().filter(|path| path.exists());
     outside.unwrap_or_else(|| settings.postgres.data_dir.join("postgresql.conf"))
 }

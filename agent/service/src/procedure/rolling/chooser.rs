@@ -58,7 +58,7 @@ pub(super) struct Chooser {
 }
 
 impl Chooser {
-    pub fn new(goal: Restart, began: Instant, is_first_step: bool) -> Chooser {
+    pub(super) fn new(goal: Restart, began: Instant, is_first_step: bool) -> Chooser {
         let now = Instant::now();
         Chooser {
             goal,
@@ -77,7 +77,7 @@ impl Chooser {
 
     /// Looks at the cluster once, and returns the next stage if there is one. `settings` must include the
     /// dynamic configuration.
-    pub async fn poll(&mut self, store: &StoreClient, settings: &Settings) -> Option<Stage> {
+    pub(super) async fn poll(&mut self, store: &StoreClient, settings: &Settings) -> Option<Stage> {
         let obstacle = match Observation::read(store, &settings.rest).await {
             Ok(seen) => match self.decide(&seen, settings) {
                 Ok(stage) => return stage,

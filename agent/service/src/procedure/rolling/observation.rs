@@ -25,7 +25,7 @@ fn is_outdated(status: Option<&MemberStatus>, revision: i64) -> bool {
 }
 
 impl Observation {
-    pub async fn read(store: &StoreClient, rest: &Rest) -> Result<Observation, ReadError> {
+    pub(super) async fn read(store: &StoreClient, rest: &Rest) -> Result<Observation, ReadError> {
         let snapshot = Snapshot::read(store).await?;
         let requests = snapshot.contents.members.iter().map(|(name, member)| async move {
             let status = async { http::member_status(rest, &member.api_endpoint()?).await };
@@ -35,17 +35,17 @@ impl Observation {
         Ok(Observation { snapshot, statuses })
     }
 
-    pub fn leader(&self) -> Option<&str> {
+    pub(super) fn leader(&self) -> Option<&str> {
         let lease = self.snapshot.view.lease.as_ref().filter(|lease| lease.released.is_none())?;
         Some(lease.holder.as_str())
     }
 
-    pub fn is_paused(&self) -> bool {
+    pub(super) fn is_paused(&self) -> bool {
         self.snapshot.contents.is_paused()
     }
 
     /// A member whose pending parameters do not reflect the current dynamic configuration yet.
-    pub fn outdated_member(&self) -> Option<&str> {
+    pub(crate) fn outdated_member(&self) -> Option<&str> {
         let revision = self.snapshot.contents.dynamic.as_ref()?.revision;
         self.statuses
             .iter()
@@ -54,21 +54,21 @@ impl Observation {
     }
 
     /// A member's status document.
-    pub fn status(&self, name: &str) -> Option<&MemberStatus> {
+    pub(super) fn status(&self, name: &str) -> Option<&MemberStatus> {
         self.statuses.get(name)?.as_ref()
     }
 
     /// The leader's status document.
-    pub fn primary(&self) -> Option<&MemberStatus> {
+    pub(super) fn primary(&self) -> Option<&MemberStatus> {
         self.status(self.leader()?)
     }
 
-    pub fn sites(&self, settings: &Settings) -> Sites {
+    pub(super) fn sites(&self, settings: &Settings) -> Sites {
         sites::known(settings, &self.snapshot.contents).unwrap_or_default()
     }
 
     /// The member's part in replication. The reasons for a restart are left unset.
-    pub fn member<'a>(&self, name: &'a str) -> Member<'a> {
+    pub(super) fn member<'a>(&self, name: &'a str) -> Member<'a> {
         let Some(status) = self.status(name) else { return Member { name, ..Member::default() } };
         let view = &self.snapshot.view;
         let mut senders = self.primary().into_iter().flat_map(|primary| &primary.replication);

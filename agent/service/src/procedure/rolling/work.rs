@@ -20,7 +20,7 @@ pub(in crate::procedure) enum Task<'a> {
 
 impl Task<'_> {
     /// `None` for a stage in which no member has work.
-    pub fn of(stage: &Stage) -> Option<Task<'_>> {
+    pub(crate) fn of(stage: &Stage) -> Option<Task<'_>> {
         match stage {
             Stage::Choose => Some(Task::Choose),
             Stage::Restart { started, is_leader, .. } => {
@@ -33,7 +33,7 @@ impl Task<'_> {
 }
 
 /// Stores what the leader learns, and finally the next stage. `began` is when it first saw the procedure.
-pub async fn choose(agent: &Handles, procedure: &Procedure, goal: &Restart, began: Instant) {
+pub(crate) async fn choose(agent: &Handles, procedure: &Procedure, goal: &Restart, began: Instant) {
     let mut chooser = Chooser::new(goal.clone(), began, procedure.step == 0);
     let mut stage = None;
     let mut stored = goal.clone();
@@ -79,7 +79,7 @@ pub(super) fn conditions(goal: &Restart, is_leader: bool) -> RestartConditions {
 }
 
 /// Restarts PostgreSQL, unless it has restarted since `started`.
-pub async fn restart(
+pub(crate) async fn restart(
     agent: &Handles,
     goal: &Restart,
     started: Option<&String>,
@@ -109,7 +109,7 @@ pub async fn restart(
 }
 
 /// Switches over to `candidate`, unless another member leads already.
-pub async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
+pub(crate) async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
     let Handles { settings, status, directory, .. } = agent;
     let settings = settings.get();
     let candidate = Some(candidate.as_str());
@@ -123,6 +123,6 @@ pub async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer
 }
 
 /// Whether a request with this outcome may be repeated, because it had no effect.
-pub fn had_no_effect(outcome: Outcome) -> bool {
+pub(crate) fn had_no_effect(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::Refused | Outcome::Skipped | Outcome::Busy)
 }

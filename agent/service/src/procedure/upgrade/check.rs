@@ -34,7 +34,7 @@ pub(super) struct Member<'a> {
 }
 
 impl Member<'_> {
-    pub async fn check(&self, procedure: &Procedure, to: Version) -> anyhow::Result<Findings> {
+    pub(super) async fn check(&self, procedure: &Procedure, to: Version) -> anyhow::Result<Findings> {
         let Member { agent, upgrade, goal, .. } = self;
         let settings = agent.settings.get();
         let me = &settings.name;

@@ -21,7 +21,7 @@ pub(in crate::procedure) enum Task {
 
 impl Task {
     /// `None` for a stage in which no member has work.
-    pub fn of(stage: &Stage) -> Option<Task> {
+    pub(crate) fn of(stage: &Stage) -> Option<Task> {
         match stage {
             Stage::Check => Some(Task::Check),
             Stage::Delete => Some(Task::Delete),

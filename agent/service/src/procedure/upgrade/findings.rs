@@ -26,7 +26,7 @@ pub(in crate::procedure) struct Findings {
 
 impl Findings {
     /// Adds them to the `procedure`, as the report of the member `me`.
-    pub fn record(&self, procedure: &mut Procedure, me: &Name) {
+    pub(crate) fn record(&self, procedure: &mut Procedure, me: &Name) {
         for line in &self.notes {
             procedure.note(line);
         }

@@ -45,7 +45,7 @@ pub(in crate::procedure) enum Task {
 
 impl Task {
     /// `None` for a stage in which no member has work.
-    pub fn of(stage: &Stage, is_source: bool) -> Option<Task> {
+    pub(crate) fn of(stage: &Stage, is_source: bool) -> Option<Task> {
         match stage {
             Stage::Check => Some(Task::Check),
             Stage::Prepare => Some(Task::Prepare),

@@ -74,13 +74,13 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub fn of(child: &mut Child) -> Result<Log> {
+    pub(super) fn of(child: &mut Child) -> Result<Log> {
         let stream = child.stderr.take().context("PgBouncer has no standard error")?;
         Ok(Log { lines: BufReader::new(stream).split(b'\n'), errors: String::new() })
     }
 
     /// The next line from its level on, or `None` if PgBouncer has exited.
-    pub async fn next(&mut self) -> Option<String> {
+    pub(super) async fn next(&mut self) -> Option<String> {
         let line = printable(&String::from_utf8_lossy(&self.lines.next_segment().await.ok()??));
         // A line begins with the time and the process ID.
         let text = line.split_once("] ").map_or(line.as_str(), |(_, text)| text);

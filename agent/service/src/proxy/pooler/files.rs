@@ -89,7 +89,7 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    pub fn new(
+    pub(super) fn new(
         program: Program,
         admin: PgBouncer,
         server: Address,
@@ -107,7 +107,7 @@ impl Generator {
     }
 
     /// `ca` is the content of `ctl.cacert`.
-    pub fn generate(
+    pub(super) fn generate(
         &mut self,
         proxy: &Settings,
         pooler: &PoolerSettings,
@@ -190,7 +190,7 @@ pub(super) struct Directory(PathBuf);
 
 impl Directory {
     /// Prefers the directory that systemd provides for `RuntimeDirectory`, which is in memory.
-    pub fn create() -> io::Result<TempDir> {
+    pub(super) fn create() -> io::Result<TempDir> {
         let provided = std::env::var_os("RUNTIME_DIRECTORY").unwrap_or_default();
         let parent = std::env::split_paths(&provided).find(|path| path.is_absolute());
         let parent = std::path::absolute(parent.unwrap_or_else(std::env::temp_dir))?;
@@ -202,20 +202,20 @@ impl Directory {
         Ok(directory)
     }
 
-    pub fn at(path: &Path) -> Directory {
+    pub(super) fn at(path: &Path) -> Directory {
         Directory(path.to_owned())
     }
 
-    pub fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.0
     }
 
-    pub fn socket(&self, port: u16) -> PathBuf {
+    pub(super) fn socket(&self, port: u16) -> PathBuf {
         self.0.join(SOCKET_DIR).join(format!(".s.PGSQL.{port}"))
     }
 
     /// This method blocks.
-    pub fn write(&self, contents: &Contents) -> anyhow::Result<()> {
+    pub(super) fn write(&self, contents: &Contents) -> anyhow::Result<()> {
         for (name, text) in
             [(CA_FILE, &contents.ca), (ROLES_FILE, &contents.roles), (MAIN_FILE, &contents.main)]
         {

@@ -33,7 +33,7 @@ pub(super) struct Inputs {
 
 impl Inputs {
     /// `setup-proxy --update-ca` writes the key last, so it is read first.
-    pub async fn read(state: &State) -> Result<Inputs> {
+    pub(super) async fn read(state: &State) -> Result<Inputs> {
         let pooler = state.settings.borrow().clone();
         let proxy = state.live.get();
         try_blocking(move || {
@@ -65,7 +65,7 @@ pub(super) struct Keeper<'a> {
 
 impl<'a> Keeper<'a> {
     /// Writes the files with which PgBouncer starts.
-    pub async fn prepare(
+    pub(super) async fn prepare(
         state: &'a State,
         program: Program,
         roles: &Roles,
@@ -80,7 +80,7 @@ impl<'a> Keeper<'a> {
         Ok(Keeper { state, program, generator, settings, loaded, inputs, rejection: None, refused })
     }
 
-    pub async fn run(&mut self) -> Infallible {
+    pub(super) async fn run(&mut self) -> Infallible {
         let state = self.state;
         let address = self.settings.listen.clone();
         let socket = state.directory.socket(address.port);

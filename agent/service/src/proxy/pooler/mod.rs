@@ -44,7 +44,7 @@ pub(super) struct Pooler {
 
 impl Pooler {
     /// `server` is the proxy's read-write port.
-    pub fn start(
+    pub(super) fn start(
         settings: PoolerSettings,
         server: Address,
         live: LiveSettings,
@@ -71,12 +71,12 @@ impl Pooler {
         Ok(Pooler { state, ended, _directory: temporary })
     }
 
-    pub fn health(&self) -> watch::Receiver<Health> {
+    pub(super) fn health(&self) -> watch::Receiver<Health> {
         self.state.health.subscribe()
     }
 
     /// Applies new `settings`, and makes PgBouncer read its certificates again.
-    pub fn reload(&self, new: &PoolerSettings) {
+    pub(super) fn reload(&self, new: &PoolerSettings) {
         let mut applied = self.state.settings.borrow().clone();
         applied.settings.clone_from(&new.settings);
         applied.key_file.clone_from(&new.key_file);
@@ -87,13 +87,13 @@ impl Pooler {
     }
 
     /// Lets the open transactions finish, and waits until PgBouncer has exited.
-    pub async fn stop(&mut self) {
+    pub(super) async fn stop(&mut self) {
         self.state.is_stopping.send_replace(true);
         let _ = (&mut self.ended).await;
     }
 
     /// Waits until the thread has ended without a request.
-    pub async fn failure(&mut self) {
+    pub(super) async fn failure(&mut self) {
         let _ = (&mut self.ended).await;
     }
 }

@@ -23,12 +23,12 @@ pub(super) struct RefusedRoles {
 }
 
 impl RefusedRoles {
-    pub fn new(state: &State) -> RefusedRoles {
+    pub(super) fn new(state: &State) -> RefusedRoles {
         RefusedRoles { failures: state.control.login_failure.subscribe(), checks: 0, original: None }
     }
 
     /// Call this at intervals. It lowers the timeout until the next call, to the wait of the refused client.
-    pub async fn check(&mut self, state: &State, console: &mut Console, pools: &[Pool]) -> Result<()> {
+    pub(super) async fn check(&mut self, state: &State, console: &mut Console, pools: &[Pool]) -> Result<()> {
         if let Some(original) = &self.original {
             console.run(&[format!("SET {SETTING} = '{original}'")]).await?;
             self.original = None;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 /// The state of PgBouncer at the last reading.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Health {
+pub(crate) struct Health {
     /// PgBouncer accepts clients.
     pub is_running: bool,
     pub is_paused: bool,
@@ -49,7 +49,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn new(
+    pub(super) fn new(
         settings: PoolerSettings,
         server: Address,
         live: LiveSettings,
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Publishes the `problem`, and logs a new one.
-    pub fn set_problem(&self, problem: Option<String>) {
+    pub(crate) fn set_problem(&self, problem: Option<String>) {
         self.health.send_modify(|health| {
             if let Some(text) = problem.as_ref().filter(|_| health.problem != problem) {
                 tracing::error!("pooler: {text}");

@@ -26,13 +26,13 @@ pub(super) struct Agents {
 }
 
 impl Agents {
-    pub fn new(account: Account) -> anyhow::Result<Agents> {
+    pub(super) fn new(account: Account) -> anyhow::Result<Agents> {
         set_child_subreaper(Some(getpid())).context("could not adopt orphaned processes")?;
         Ok(Agents { account, running: Vec::new() })
     }
 
     /// Starts an agent, and writes `agent.pid` beside its configuration.
-    pub fn start(&mut self, config: &Path, playground: &Path) -> anyhow::Result<()> {
+    pub(super) fn start(&mut self, config: &Path, playground: &Path) -> anyhow::Result<()> {
         let program = self.program(playground)?;
         let pid = self.account.run(|| {
             let log = File::options().create(true).append(true).open(config.with_file_name(LOG))?;
@@ -79,13 +79,13 @@ impl Agents {
     }
 
     /// Reaps all processes that have exited, and returns the configuration files of the agents among them.
-    pub fn exited(&mut self) -> Vec<PathBuf> {
+    pub(super) fn exited(&mut self) -> Vec<PathBuf> {
         let reaped: Vec<Pid> = std::iter::from_fn(|| Some(wait(WaitOptions::NOHANG).ok()??.0)).collect();
         self.running.extract_if(.., |(pid, _)| reaped.contains(pid)).map(|(_, config)| config).collect()
     }
 
     /// Ends the agents, then any PostgreSQL that a killed agent has left, then everything else.
-    pub fn stop_all(&mut self) {
+    pub(crate) fn stop_all(&mut self) {
         self.signal_until_gone(Signal::TERM, |agents, pid, _| {
             agents.running.iter().any(|(agent, _)| *agent == pid)
         });

@@ -24,7 +24,7 @@ pub(super) struct TestServer {
 
 impl TestServer {
     /// `None` if the store is neither installed nor available.
-    pub fn new(store: Store) -> Option<TestServer> {
+    pub(super) fn new(store: Store) -> Option<TestServer> {
         let has_consul =
             primacy_verify::system::stores::consul().exists() || paths::program("micromamba").is_some();
         if store == Store::Consul && !has_consul {
@@ -48,14 +48,14 @@ impl TestServer {
         Some(TestServer { store, files, command: Vec::new(), process: None, _directory: directory })
     }
 
-    pub async fn start(store: Store) -> Option<TestServer> {
+    pub(super) async fn start(store: Store) -> Option<TestServer> {
         let mut server = TestServer::new(store)?;
         server.run("", "").await;
         Some(server)
     }
 
     /// Starts the server with further `settings`, and waits until a client with the further `keys` can read.
-    pub async fn run(&mut self, settings: &str, keys: &str) {
+    pub(super) async fn run(&mut self, settings: &str, keys: &str) {
         let [client, peer, ..] = self.files.ports.map(|port| format!("http://127.0.0.1:{port}"));
         self.command = match self.store {
             Store::Consul => self.files.consul_command(settings),
@@ -101,14 +101,14 @@ impl TestServer {
     }
 
     /// Runs `script` in the directory of the stopped server.
-    pub async fn restart_after(&mut self, script: &str) {
+    pub(crate) async fn restart_after(&mut self, script: &str) {
         self.stop();
         self.shell(script);
         self.spawn("").await;
     }
 
     /// Runs `script` in the server's directory, and returns its output.
-    pub fn shell(&self, script: &str) -> String {
+    pub(super) fn shell(&self, script: &str) -> String {
         let output = Command::new("sh")
             .args(["-ec", script])
             .current_dir(&self.files.directory)
@@ -119,7 +119,7 @@ impl TestServer {
     }
 
     /// The settings of a member. `keys` are added to the store's section, and may override its address.
-    pub fn settings(&self, keys: &str) -> Settings {
+    pub(super) fn settings(&self, keys: &str) -> Settings {
         let (section, name) = match self.store {
             Store::Etcd => ("etcd3", "hosts"),
             Store::Consul => ("consul", "host"),
@@ -138,12 +138,12 @@ impl TestServer {
     }
 
     /// A client with its own connections.
-    pub fn client(&self, keys: &str) -> StoreClient {
+    pub(super) fn client(&self, keys: &str) -> StoreClient {
         StoreClient::for_command(&self.settings(keys)).expect("a client")
     }
 
     /// The text of the document.
-    pub async fn document(&self) -> String {
+    pub(super) async fn document(&self) -> String {
         let listing = match self.client("") {
             StoreClient::Consul(client) => client.native.read(true).await,
             StoreClient::ZooKeeper(client) => client.native.read(true).await,

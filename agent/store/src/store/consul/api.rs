@@ -37,7 +37,7 @@ pub(super) fn escape(text: &str) -> String {
 }
 
 impl Api {
-    pub fn new(store: &StoreSettings, consul: &Consul) -> Api {
+    pub(super) fn new(store: &StoreSettings, consul: &Consul) -> Api {
         let endpoint: Endpoint =
             store.endpoints[0].parse().expect("the configuration has checked the address");
         Api {
@@ -47,20 +47,20 @@ impl Api {
         }
     }
 
-    pub fn reconnect(&self) -> Api {
+    pub(super) fn reconnect(&self) -> Api {
         Api { pool: self.pool.reconnect(), ..self.clone() }
     }
 
-    pub fn endpoint(&self) -> String {
+    pub(super) fn endpoint(&self) -> String {
         self.pool.endpoint().address.to_string()
     }
 
-    pub fn set_token(&self, token: Option<Secret>) {
+    pub(crate) fn set_token(&self, token: Option<Secret>) {
         *lock(&self.token) = token;
     }
 
     /// Sends a request for `/v1/PATH`. The response may have any status.
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -82,7 +82,7 @@ impl Api {
     }
 
     /// Sends a request that must succeed, and decodes its response. `rule` is the ACL rule that it needs.
-    pub async fn call<T: DeserializeOwned>(
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -93,7 +93,7 @@ impl Api {
     }
 
     /// Decodes a successful response, or else describes the failure. An empty body is `null`.
-    pub fn decode<T: DeserializeOwned>(
+    pub(super) fn decode<T: DeserializeOwned>(
         &self,
         response: &Response<String>,
         rule: &str,
@@ -105,7 +105,7 @@ impl Api {
         serde_json::from_str(if body.is_empty() { "null" } else { body }).map_err(|_| self.not_consul())
     }
 
-    pub fn not_consul(&self) -> StoreError {
+    pub(crate) fn not_consul(&self) -> StoreError {
         StoreError::lasting(format!(
             "{} does not answer like Consul's HTTP API; correct consul.host",
             self.pool.endpoint()
@@ -113,7 +113,7 @@ impl Api {
     }
 
     /// Describes a response with the status `code`.
-    pub fn failure(&self, code: u16, text: &str, rule: &str) -> StoreError {
+    pub(super) fn failure(&self, code: u16, text: &str, rule: &str) -> StoreError {
         let text: String = text.chars().take(300).collect();
         if text.contains("ACL not found") {
             return StoreError::lasting(
@@ -139,7 +139,7 @@ impl Api {
     }
 
     /// Applies `operations` atomically. Returns the index and the error of each one that has prevented that.
-    pub async fn transact(
+    pub(super) async fn transact(
         &self,
         operations: Vec<Value>,
         rule: &str,

@@ -220,7 +220,7 @@ impl Registrar {
 }
 
 /// Keeps the registrations current, until the sender of `state` is dropped.
-pub async fn register(
+pub(crate) async fn register(
     client: DocumentClient<ConsulKeys>,
     live: LiveSettings,
     mut state: watch::Receiver<Published>,

@@ -28,7 +28,7 @@ struct Stored {
 }
 
 /// The key of the document.
-pub fn key(paths: &Paths) -> String {
+pub(crate) fn key(paths: &Paths) -> String {
     paths.note("document")
 }
 
@@ -127,7 +127,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub fn new(paths: &Paths, document: Option<Document>, listing: &Listing) -> Contents {
+    pub(super) fn new(paths: &Paths, document: Option<Document>, listing: &Listing) -> Contents {
         let own = key(paths);
         let initialize = paths.patroni("initialize");
         // Directories are keys without a value. So is `initialize` during a bootstrap.
@@ -139,16 +139,16 @@ impl Contents {
     }
 
     /// The document's revision, or 0 without one.
-    pub fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.document.as_ref().map_or(0, |document| document.revision().cast_signed())
     }
 
-    pub fn records(&self) -> &Records<String, String> {
+    pub(super) fn records(&self) -> &Records<String, String> {
         static NONE: Records<String, String> = Records::new();
         self.document.as_ref().map_or(&NONE, Document::records)
     }
 
-    pub fn entries(&self, paths: &Paths) -> Vec<Entry> {
+    pub(super) fn entries(&self, paths: &Paths) -> Vec<Entry> {
         let records = self.records().iter().map(|(name, (at, value))| record_entry(paths, name, *at, value));
         self.others.iter().map(|(key, node)| node_entry(key, node)).chain(records).collect()
     }

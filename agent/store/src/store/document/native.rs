@@ -17,7 +17,7 @@ pub struct Node {
 }
 
 /// All keys of a cluster at one time, by their full names.
-pub type Listing = BTreeMap<String, Node>;
+pub(crate) type Listing = BTreeMap<String, Node>;
 
 /// Read, replace if unchanged, and watch. No call has a time limit or repeats a write; the caller does both. An error that
 /// a retry cannot fix has the cause [`Cause::Lasting`].

@@ -15,11 +15,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The name of the file in `primacy.etcd.data_dir`.
-pub const FILE: &str = "members.json";
+pub(crate) const FILE: &str = "members.json";
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roster {
+pub(crate) struct Roster {
     pub cluster_id: u64,
     /// The member to which the local data belongs.
     pub member_id: Option<u64>,
@@ -36,7 +36,7 @@ pub struct Roster {
 
 /// The origin of a recovered cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recovered {
+pub(crate) struct Recovered {
     /// The IDs of the clusters that it replaces.
     pub replaces: Vec<u64>,
     /// The names of their members, by client address.
@@ -49,7 +49,7 @@ pub struct Recovered {
 
 /// One member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RosterEntry {
+pub(crate) struct RosterEntry {
     pub id: u64,
     pub name: String,
     pub peer_url: String,
@@ -62,23 +62,23 @@ pub struct RosterEntry {
 }
 
 impl RosterEntry {
-    pub fn endpoint(&self) -> Option<Endpoint> {
+    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
         self.endpoint.as_ref()?.parse().ok()
     }
 }
 
 impl Roster {
     /// Reads the file in `dir`. A damaged file is ignored, because the next observation of the cluster replaces it.
-    pub fn load(dir: &Path) -> Option<Roster> {
+    pub(crate) fn load(dir: &Path) -> Option<Roster> {
         Roster::read(&dir.join(FILE))
     }
 
     /// Reads the file of a managed etcd, or else its copy. The copy does not describe the local data.
-    pub fn last_known(settings: &Settings) -> Option<Roster> {
+    pub(crate) fn last_known(settings: &Settings) -> Option<Roster> {
         Roster::load(&settings.store.managed.as_ref()?.data_dir).or_else(|| Roster::load_copy(settings))
     }
 
-    pub fn load_copy(settings: &Settings) -> Option<Roster> {
+    pub(crate) fn load_copy(settings: &Settings) -> Option<Roster> {
         Roster::read(&copy_path(settings)?)
     }
 
@@ -96,12 +96,12 @@ impl Roster {
         None
     }
 
-    pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn save(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(files::replace(&dir.join(FILE), &format::encode(self)?)?)
     }
 
     /// Writes the copy. A failure is only logged, because nothing needs the copy while etcd's directory exists.
-    pub fn save_copy(&self, settings: &Settings) {
+    pub(crate) fn save_copy(&self, settings: &Settings) {
         let Some(path) = copy_path(settings) else { return };
         if let Err(error) = (|| anyhow::Ok(files::replace(&path, &format::encode(self)?)?))() {
             tracing::warn!(%error, "could not copy the list of etcd members; list all of them in etcd3.hosts");
@@ -117,7 +117,7 @@ impl Roster {
     }
 
     /// The client addresses of the voting members. A learner serves no requests.
-    pub fn voter_endpoints(&self) -> Vec<Endpoint> {
+    pub(crate) fn voter_endpoints(&self) -> Vec<Endpoint> {
         self.members.iter().filter(|member| !member.is_learner).filter_map(RosterEntry::endpoint).collect()
     }
 }
@@ -140,7 +140,7 @@ pub fn remembered_hosts(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 /// The names of the other databases, by the client address that their etcd members have if they use this member's port.
-pub fn database_hosts(settings: &Settings) -> BTreeMap<String, String> {
+pub(crate) fn database_hosts(settings: &Settings) -> BTreeMap<String, String> {
     let Some(managed) = &settings.store.managed else { return BTreeMap::new() };
     let databases = addresses::known(settings, &Contents::default(), &View::default());
     let others = databases.into_iter().filter(|(name, _)| name != settings.name.as_str());
@@ -152,7 +152,7 @@ pub fn database_hosts(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 /// The client addresses at which a host without `members.json` looks for the other members, besides `etcd3.hosts`.
-pub fn remembered_endpoints(settings: &Settings) -> Vec<Endpoint> {
+pub(crate) fn remembered_endpoints(settings: &Settings) -> Vec<Endpoint> {
     remembered_hosts(settings).keys().filter_map(|endpoint| endpoint.parse().ok()).collect()
 }
 

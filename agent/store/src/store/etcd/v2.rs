@@ -51,7 +51,7 @@ impl Node {
 ///
 /// # Errors
 /// If no etcd member answers.
-pub async fn read_v2_keys(settings: &Settings) -> Result<Option<BTreeMap<String, String>>, String> {
+pub(crate) async fn read_v2_keys(settings: &Settings) -> Result<Option<BTreeMap<String, String>>, String> {
     let Some(keyspace) = Keyspace::of(settings) else { return Ok(None) };
     let Some(cluster) = keyspace.find(&settings.prefix).await? else { return Ok(None) };
     let mut found = BTreeMap::new();
@@ -115,7 +115,7 @@ impl Keyspace {
 }
 
 /// Holds back a bootstrap until the v2 keyspace is known to have no such cluster.
-pub struct BootstrapCheck {
+pub(crate) struct BootstrapCheck {
     keyspace: Keyspace,
     prefix: String,
     task: RefCell<Option<JoinHandle<Result<(), String>>>>,
@@ -124,14 +124,14 @@ pub struct BootstrapCheck {
 
 impl BootstrapCheck {
     /// Returns `None` if these settings need no check.
-    pub fn new(settings: &Settings) -> Option<BootstrapCheck> {
+    pub(crate) fn new(settings: &Settings) -> Option<BootstrapCheck> {
         let keyspace = Keyspace::of(settings)?;
         let prefix = settings.prefix.clone();
         Some(BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: LogRateLimiter::default() })
     }
 
     /// Starts a check, or takes its result. Polling is enough, because the core retries its bootstrap transaction.
-    pub fn has_passed(&self) -> bool {
+    pub(crate) fn has_passed(&self) -> bool {
         let mut task = self.task.borrow_mut();
         let running = task
             .get_or_insert_with(|| tokio::spawn(check_absent(self.keyspace.clone(), self.prefix.clone())));

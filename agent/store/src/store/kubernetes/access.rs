@@ -28,7 +28,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     /// The `Authorization` header. The file is read each time, because the kubelet replaces it before the token expires.
-    pub fn authorization(&self) -> Result<Option<String>, String> {
+    pub(super) fn authorization(&self) -> Result<Option<String>, String> {
         let read = |path| {
             if self.is_chosen_by_user {
                 primacy_process::read_unprivileged(path)

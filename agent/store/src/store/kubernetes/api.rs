@@ -40,7 +40,7 @@ pub(super) struct Api {
 }
 
 /// The events of a watch, one on each line.
-pub struct Events {
+pub(super) struct Events {
     body: Incoming,
     received: Vec<u8>,
 }
@@ -57,7 +57,7 @@ pub(super) fn pointer(parent: &str, name: &str) -> String {
 }
 
 impl Api {
-    pub fn new(settings: &Kubernetes) -> Result<Api, StoreError> {
+    pub(super) fn new(settings: &Kubernetes) -> Result<Api, StoreError> {
         let (pool, credentials) =
             access::find(settings).map_err(|why| StoreError::lasting(format!("{why:#}")))?;
         Ok(Api {
@@ -68,16 +68,16 @@ impl Api {
         })
     }
 
-    pub fn reconnect(&self) -> Api {
+    pub(super) fn reconnect(&self) -> Api {
         Api { pool: self.pool.reconnect(), ..self.clone() }
     }
 
-    pub fn endpoint(&self) -> String {
+    pub(super) fn endpoint(&self) -> String {
         self.pool.endpoint().address.to_string()
     }
 
     /// The time on the API server's clock, in milliseconds since 1970. All members agree on it to about a second.
-    pub fn now(&self) -> i64 {
+    pub(super) fn now(&self) -> i64 {
         jiff::Timestamp::now().as_millisecond() + self.skew.load(Ordering::Relaxed)
     }
 
@@ -108,12 +108,12 @@ impl Api {
     }
 
     /// A linearizable read. `None` if the object does not exist.
-    pub async fn get(&self, object: Object<'_>) -> Result<Option<Value>, StoreError> {
+    pub(super) async fn get(&self, object: Object<'_>) -> Result<Option<Value>, StoreError> {
         self.send(object, None).await
     }
 
     /// Returns the changed object; `None` if it does not exist, or a condition does not hold.
-    pub async fn patch(&self, object: Object<'_>, patch: Patch) -> Result<Option<Value>, StoreError> {
+    pub(super) async fn patch(&self, object: Object<'_>, patch: Patch) -> Result<Option<Value>, StoreError> {
         self.send(object, Some(patch)).await
     }
 
@@ -201,7 +201,7 @@ impl Api {
     }
 
     /// Opens a watch. Its first event has the present state of the object, if that exists.
-    pub async fn watch(&self, object: Object<'_>) -> Result<Events, StoreError> {
+    pub(super) async fn watch(&self, object: Object<'_>) -> Result<Events, StoreError> {
         let path =
             format!("{}?watch=true&fieldSelector=metadata.name%3D{}", self.collection(object.0), object.1);
         let authorization = self.authorization()?;
@@ -219,7 +219,7 @@ impl Api {
 
 impl Events {
     /// `None` at the end of the watch. It is cancel safe.
-    pub async fn next(&mut self) -> Option<Value> {
+    pub(super) async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
                 return serde_json::from_slice(self.received.drain(..=end).as_slice()).ok();

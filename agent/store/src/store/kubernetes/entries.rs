@@ -69,7 +69,7 @@ fn has_version(version: i64) -> Value {
 }
 
 impl Entries {
-    pub fn new(object: Option<Value>) -> Entries {
+    pub(super) fn new(object: Option<Value>) -> Entries {
         let Some(mut object) = object else { return Entries::default() };
         let version = object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok());
         let data = object["data"].as_object_mut().map(std::mem::take).unwrap_or_default();
@@ -80,7 +80,7 @@ impl Entries {
         }
     }
 
-    pub fn is_removed(&self) -> bool {
+    pub(super) fn is_removed(&self) -> bool {
         self.data.contains_key(REMOVED)
     }
 
@@ -92,13 +92,13 @@ impl Entries {
     }
 
     /// When the lease expires, in milliseconds since 1970 on the API server's clock, and its TTL.
-    pub fn lease(&self, lease: LeaseId) -> Option<(i64, i64)> {
+    pub(super) fn lease(&self, lease: LeaseId) -> Option<(i64, i64)> {
         let (expiry, ttl) = self.numbers(&format!("{LEASE}{lease}"));
         expiry.zip(ttl)
     }
 
     /// The keys that have not expired at `now`. The key `prefix` has the object's version, and exists if that has entries.
-    pub fn listing(&self, prefix: &str, now: i64) -> Listing {
+    pub(super) fn listing(&self, prefix: &str, now: i64) -> Listing {
         let node = |(name, value): (&String, &Value)| {
             let key = key_of(name)?;
             let (revision, lease) = self.numbers(&format!("{META}{name}"));
@@ -115,13 +115,13 @@ impl Entries {
     }
 
     /// The operations that prepare an object without entries; `None` if it has some.
-    pub fn initialization(&self) -> Option<Vec<Value>> {
+    pub(super) fn initialization(&self) -> Option<Vec<Value>> {
         let create = json!({"op": "add", "path": "/data", "value": {}});
         self.data.is_empty().then(|| vec![has_version(self.version), create])
     }
 
     /// The operations that add the annotations in [`KEEP`].
-    pub fn protection(&self) -> Vec<Value> {
+    pub(super) fn protection(&self) -> Vec<Value> {
         let add = |path: &str, value: Value| json!({"op": "add", "path": path, "value": value});
         let parent = "/metadata/annotations";
         let entries = KEEP.map(|(name, value)| add(&pointer(parent, name), json!(value)));
@@ -129,7 +129,7 @@ impl Entries {
     }
 
     /// The operations that delete the leases that have expired at `now`, and the keys without a lease that have had one.
-    pub fn expiration(&self, now: i64) -> Vec<Value> {
+    pub(crate) fn expiration(&self, now: i64) -> Vec<Value> {
         let has_expired = |lease| self.lease(lease).is_none_or(|(expiry, _)| expiry <= now);
         let mut operations = Vec::new();
         for (name, value) in &self.data {
@@ -143,7 +143,7 @@ impl Entries {
     }
 
     /// The operations that delete the notes of old epochs, except those about the archive, which the leader acts on.
-    pub fn pruning(&self) -> Vec<Value> {
+    pub(super) fn pruning(&self) -> Vec<Value> {
         let epoch = |name: &str| {
             let name = name.trim_start_matches(META);
             let rest = name.strip_prefix("primacy.elections.").or(name.strip_prefix("primacy.losses."))?;
@@ -156,7 +156,7 @@ impl Entries {
     }
 
     /// The operations that let `lease` expire `ttl` milliseconds after `now`. They fail if it was deleted after this version.
-    pub fn renewal(&self, lease: LeaseId, now: i64, ttl: i64) -> Vec<Value> {
+    pub(super) fn renewal(&self, lease: LeaseId, now: i64, ttl: i64) -> Vec<Value> {
         let name = format!("{LEASE}{lease}");
         let exists = self.data.get(&name).map(|value| operation("test", &name, value.clone()));
         exists.into_iter().chain([operation("add", &name, format!("{} {ttl}", now + ttl))]).collect()

@@ -238,7 +238,7 @@ impl Router {
 }
 
 /// Keeps the objects current, until the sender of `state` is dropped.
-pub async fn run(
+pub(crate) async fn run(
     client: DocumentClient<KubernetesKeys>,
     me: Name,
     directory: Directory,

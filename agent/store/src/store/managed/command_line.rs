@@ -39,7 +39,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub fn new(local: &LocalEtcd, timeouts: Timeouts) -> Options {
+    pub(super) fn new(local: &LocalEtcd, timeouts: Timeouts) -> Options {
         let config = &local.config;
         let listen = |port| local.url(&Address { host: config.listen.to_string(), port });
         let mut configured = vec![
@@ -73,24 +73,24 @@ impl Options {
     }
 
     /// The options of the last start, if they are known.
-    pub fn load(dir: &Path) -> Option<Options> {
+    pub(super) fn load(dir: &Path) -> Option<Options> {
         format::decode(&std::fs::read(dir.join(FILE)).ok()?).ok()
     }
 
-    pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(super) fn save(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(files::replace(&dir.join(FILE), &format::encode(self)?)?)
     }
 
-    pub fn peer_url(&self) -> Option<&str> {
+    pub(super) fn peer_url(&self) -> Option<&str> {
         self.configured.iter().find_map(|option| option.strip_prefix("--initial-advertise-peer-urls="))
     }
 
-    pub fn timeouts(&self) -> Timeouts {
+    pub(super) fn timeouts(&self) -> Timeouts {
         Timeouts { heartbeat: Span::millis(self.heartbeat_ms), election: Span::millis(self.election_ms) }
     }
 
     /// The complete arguments for a start on `data`.
-    pub fn arguments(
+    pub(super) fn arguments(
         &self,
         local: &LocalEtcd,
         program: &Program,

@@ -33,7 +33,7 @@ pub(super) struct Scan {
 
 impl Scan {
     /// Compares the next keys, if that is due and the local member `me` can take part.
-    pub async fn advance(&mut self, seen: &Observation, me: MemberId) -> Option<Comparison> {
+    pub(super) async fn advance(&mut self, seen: &Observation, me: MemberId) -> Option<Comparison> {
         let is_due = self.finished_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if !is_due || seen.answers.len() < 2 || !seen.view.is_healthy(seen.view.member(me)?) {
             return None;

@@ -27,7 +27,7 @@ const SPARE_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Supervisor<'_> {
     /// Returns the etcd that an earlier agent has started, if it is still running.
-    pub fn attach(&mut self) -> anyhow::Result<Option<Process>> {
+    pub(super) fn attach(&mut self) -> anyhow::Result<Option<Process>> {
         let dir = &self.local.config.data_dir;
         let Some(process) = Process::find(dir)? else {
             Process::reap_previous(dir);
@@ -53,7 +53,7 @@ impl Supervisor<'_> {
     /// # Errors
     /// Only while the agent is starting on a node that has never been a member. Any other agent keeps running, because
     /// it can use the other members.
-    pub async fn launch(&mut self, has_failed: bool) -> anyhow::Result<Process> {
+    pub(super) async fn launch(&mut self, has_failed: bool) -> anyhow::Result<Process> {
         let mut is_hurried = !has_failed;
         loop {
             let pause = match self.step(is_hurried).await {

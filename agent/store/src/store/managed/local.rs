@@ -34,56 +34,56 @@ pub(super) struct LocalEtcd {
 
 impl LocalEtcd {
     /// `None` if etcd is external.
-    pub fn of(settings: &Settings) -> Option<LocalEtcd> {
+    pub(super) fn of(settings: &Settings) -> Option<LocalEtcd> {
         Some(LocalEtcd { settings: settings.clone(), config: settings.store.managed.clone()? })
     }
 
-    pub fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.settings.name.as_str()
     }
 
-    pub fn url(&self, address: &Address) -> String {
+    pub(super) fn url(&self, address: &Address) -> String {
         format!("{}://{address}", if self.settings.store.tls.is_some() { "https" } else { "http" })
     }
 
-    pub fn peer_url(&self) -> String {
+    pub(super) fn peer_url(&self) -> String {
         self.url(&self.config.peer)
     }
 
-    pub fn endpoint(&self) -> anyhow::Result<Endpoint> {
+    pub(super) fn endpoint(&self) -> anyhow::Result<Endpoint> {
         self.config.client.to_string().parse().context("primacy.etcd.address")
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.config.data_dir.join(name)
     }
 
     /// etcd's own data directory.
-    pub fn data(&self) -> PathBuf {
+    pub(super) fn data(&self) -> PathBuf {
         self.path("data")
     }
 
-    pub fn roster(&self) -> Option<Roster> {
+    pub(super) fn roster(&self) -> Option<Roster> {
         Roster::load(&self.config.data_dir)
     }
 
     /// Whether there is a Raft log, which is etcd's own test for an existing member.
-    pub fn has_data(&self) -> anyhow::Result<bool> {
+    pub(super) fn has_data(&self) -> anyhow::Result<bool> {
         Ok(!self.log_files()?.is_empty())
     }
 
     /// The files of the Raft log, oldest first.
-    pub fn log_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+    pub(crate) fn log_files(&self) -> anyhow::Result<Vec<PathBuf>> {
         let mut paths = named(&self.data().join("member/wal"), "")?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
         Ok(paths)
     }
 
-    pub fn has_marker(&self, name: &str) -> bool {
+    pub(super) fn has_marker(&self, name: &str) -> bool {
         self.path(name).exists()
     }
 
-    pub fn set_marker(&self, name: &str, present: bool) -> anyhow::Result<()> {
+    pub(crate) fn set_marker(&self, name: &str, present: bool) -> anyhow::Result<()> {
         let path = self.path(name);
         match (present, path.exists()) {
             (true, false) => files::replace(&path, b"")?,
@@ -97,7 +97,7 @@ impl LocalEtcd {
     }
 
     /// Renames etcd's data, if there is any, and deletes all but the newest such copies. etcd must be stopped.
-    pub fn set_data_aside(&self) -> anyhow::Result<()> {
+    pub(crate) fn set_data_aside(&self) -> anyhow::Result<()> {
         let data = self.data();
         let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
         let aside = self.path(&format!("{OLD_DATA_PREFIX}{time}"));
@@ -114,7 +114,7 @@ impl LocalEtcd {
     }
 
     /// Checks the directory without creating it. The permissions are checked unless the caller is root.
-    pub fn check_dir(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_dir(&self) -> anyhow::Result<()> {
         let dir = &self.config.data_dir;
         let user = geteuid();
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
@@ -143,7 +143,7 @@ impl LocalEtcd {
     }
 
     /// Creates the directory, and keeps other agents and `primacy etcd recover` out while the result is open.
-    pub fn claim(&self) -> anyhow::Result<File> {
+    pub(super) fn claim(&self) -> anyhow::Result<File> {
         self.check_dir()?;
         create_dir(&self.config.data_dir)?;
         let path = self.path(CLAIM);
@@ -156,13 +156,13 @@ impl LocalEtcd {
     }
 
     /// Whether another process has [claimed](Self::claim) the directory.
-    pub fn is_claimed(&self) -> bool {
+    pub(crate) fn is_claimed(&self) -> bool {
         File::open(self.path(CLAIM))
             .is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err())
     }
 
     /// Fails unless etcd could listen on both of its ports.
-    pub fn check_ports(&self) -> anyhow::Result<()> {
+    pub(super) fn check_ports(&self) -> anyhow::Result<()> {
         for (key, port) in [("client_port", self.config.client.port), ("peer_port", self.config.peer.port)] {
             let address = std::net::SocketAddr::new(self.config.listen, port);
             match TcpListener::bind(address) {

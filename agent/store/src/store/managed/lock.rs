@@ -32,7 +32,7 @@ pub(super) struct Lock {
 
 impl Lock {
     /// Returns `None` if another agent or command holds the lock.
-    pub async fn acquire(local: &LocalEtcd) -> anyhow::Result<Option<Lock>> {
+    pub(super) async fn acquire(local: &LocalEtcd) -> anyhow::Result<Option<Lock>> {
         Lock::acquire_with(EtcdClient::for_command(&local.settings)?.etcd, local.name()).await
     }
 
@@ -56,7 +56,7 @@ impl Lock {
     }
 
     /// If etcd does not take the request, the lock expires instead.
-    pub async fn release(self) {
+    pub(super) async fn release(self) {
         // The task may have broken the connection, and the read replaces it.
         let _ = self.client.read(KEY, Instant::now() + TIMEOUT).await;
         let _ = self.client.lease_revoke(self.lease, Instant::now() + TIMEOUT).await;

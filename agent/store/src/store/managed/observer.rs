@@ -45,13 +45,13 @@ pub(super) struct Answer {
 
 impl Answer {
     /// Whether this member's cluster was recovered from the cluster `id`; `None` unless it has a quorum.
-    pub async fn replaces(&self, id: u64, timeout: Duration) -> Option<bool> {
+    pub(super) async fn replaces(&self, id: u64, timeout: Duration) -> Option<bool> {
         let read = self.admin.range(Keys::one(replacement_key(id)), Instant::now() + timeout).await;
         Some(!read.ok()?.entries.is_empty())
     }
 
     /// The duration of the leader's lease in the PostgreSQL cluster at `prefix`, unless it is released.
-    pub async fn ttl(&self, prefix: &str, timeout: Duration) -> Option<Duration> {
+    pub(super) async fn ttl(&self, prefix: &str, timeout: Duration) -> Option<Duration> {
         let key = Paths { prefix: prefix.to_owned() }.of(&Key::Lease);
         let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
         let lease: LeaseRecord = primacy_postgres::format::decode(&read.entries.first()?.value).ok()?;
@@ -59,7 +59,7 @@ impl Answer {
     }
 
     /// The revision of the heartbeat of the PostgreSQL cluster at `prefix`; `None` unless this member's cluster has a quorum.
-    pub async fn heartbeat(&self, prefix: &str, timeout: Duration) -> Option<u64> {
+    pub(super) async fn heartbeat(&self, prefix: &str, timeout: Duration) -> Option<u64> {
         let key = Paths { prefix: prefix.to_owned() }.of(&Key::Heartbeat);
         let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
         Some(read.entries.first().map_or(0, |entry| entry.mod_revision.unsigned_abs()))
@@ -90,7 +90,7 @@ pub(super) struct Observation {
 }
 
 impl Observer {
-    pub fn new(local: &LocalEtcd) -> anyhow::Result<Observer> {
+    pub(super) fn new(local: &LocalEtcd) -> anyhow::Result<Observer> {
         let configured = local.settings.store.endpoints.iter().map(|text| text.parse());
         let mut configured = configured.collect::<Result<Vec<Endpoint>, _>>()?;
         if local.roster().is_none() {
@@ -110,7 +110,7 @@ impl Observer {
     }
 
     /// Observes the cluster that `roster` describes or, without one, the cluster of the first endpoint that answers.
-    pub async fn observe(&mut self, roster: Option<&Roster>, timeout: Duration) -> Observation {
+    pub(super) async fn observe(&mut self, roster: Option<&Roster>, timeout: Duration) -> Observation {
         let known = roster.map_or(&[][..], |roster| &roster.members);
         let mut asked = vec![self.local.clone()];
         let configured = self.configured.iter().filter(|_| self.is_lost || roster.is_none()).cloned();
@@ -150,14 +150,14 @@ impl Observer {
     }
 
     /// Writes the note with the site of the host `name`.
-    pub async fn publish_site(&self, name: &str, site: Option<&str>) -> anyhow::Result<()> {
+    pub(crate) async fn publish_site(&self, name: &str, site: Option<&str>) -> anyhow::Result<()> {
         let key = format!("{}primacy/{}", self.prefix, sites::note_name(name));
         self.client.put(key, sites::note(site).to_string(), None, Instant::now() + TIMEOUT).await?;
         Ok(())
     }
 
     /// Sends a change to the leader.
-    pub async fn apply(&self, seen: &Observation, change: Change) -> anyhow::Result<()> {
+    pub(super) async fn apply(&self, seen: &Observation, change: Change) -> anyhow::Result<()> {
         let leader = seen.leader()?;
         let deadline = Instant::now() + TIMEOUT;
         match change {
@@ -245,28 +245,28 @@ impl Observer {
 
 impl Observation {
     /// The connection to a member that has answered.
-    pub fn admin(&self, id: MemberId) -> anyhow::Result<&Admin> {
+    pub(super) fn admin(&self, id: MemberId) -> anyhow::Result<&Admin> {
         let answer =
             self.answer(id).with_context(|| format!("etcd member {} does not answer", self.label(id)))?;
         Ok(&answer.admin)
     }
 
     /// The connection to the leader.
-    pub fn leader(&self) -> anyhow::Result<&Admin> {
+    pub(super) fn leader(&self) -> anyhow::Result<&Admin> {
         self.admin(self.view.leader.context("etcd has no leader")?)
     }
 
     /// A member's name for messages.
-    pub fn label(&self, id: MemberId) -> String {
+    pub(super) fn label(&self, id: MemberId) -> String {
         self.view.member(id).map_or_else(|| format!("{id:x}"), |member| member.label().to_owned())
     }
 
-    pub fn has_alarm(&self, name: &str) -> bool {
+    pub(super) fn has_alarm(&self, name: &str) -> bool {
         self.answers.iter().any(|answer| alarms(&answer.status).iter().any(|alarm| alarm == name))
     }
 
     /// The member of another cluster that `primacy etcd recover` has created in place of the observed one.
-    pub async fn replacement(&self) -> Option<&Answer> {
+    pub(super) async fn replacement(&self) -> Option<&Answer> {
         for answer in &self.foreign {
             if answer.replaces(self.view.cluster_id, TIMEOUT).await == Some(true) {
                 return Some(answer);

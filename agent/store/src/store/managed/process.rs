@@ -70,7 +70,7 @@ pub(super) struct Process {
 
 impl Process {
     /// The etcd that runs in `dir`, if there is one.
-    pub fn find(dir: &Path) -> anyhow::Result<Option<Process>> {
+    pub(super) fn find(dir: &Path) -> anyhow::Result<Option<Process>> {
         let path = dir.join(PID_FILE);
         let opened =
             if_exists(File::open(&path)).with_context(|| format!("could not open {}", path.display()));
@@ -87,7 +87,7 @@ impl Process {
     }
 
     /// Collects the exit status of an etcd that ended while the agent was executing itself again.
-    pub fn reap_previous(dir: &Path) {
+    pub(crate) fn reap_previous(dir: &Path) {
         let text = fs::read_to_string(dir.join(PID_FILE)).unwrap_or_default();
         if let Some(pid) = text.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw) {
             let _ = waitpid(Some(pid), WaitOptions::NOHANG);
@@ -95,7 +95,7 @@ impl Process {
     }
 
     /// Starts etcd in its own session, so that no signal for the agent's process group reaches it.
-    pub fn spawn(
+    pub(super) fn spawn(
         dir: &Path,
         lifetime: Lifetime,
         program: &Path,
@@ -148,14 +148,14 @@ impl Process {
     }
 
     /// Waits until a new etcd reports that it works.
-    pub async fn ready(&self) {
+    pub(super) async fn ready(&self) {
         while !self.log_tail().is_some_and(|log| log.contains(READY_MESSAGE)) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits for the exit, and describes it.
-    pub async fn exited(&self) -> Exit {
+    pub(super) async fn exited(&self) -> Exit {
         // Open the pidfd first: if the lock is still held afterwards, the number was not reused.
         if let Some(exit) = self.watch_exit().filter(|_| self.is_running()) {
             // After an error, the loop below waits instead.
@@ -187,12 +187,12 @@ impl Process {
     }
 
     /// Ends etcd with SIGTERM or, if that takes too long, with SIGKILL.
-    pub async fn stop(&self) -> anyhow::Result<()> {
+    pub(super) async fn stop(&self) -> anyhow::Result<()> {
         self.end(&[Signal::TERM, Signal::KILL]).await
     }
 
     /// Ends etcd at once.
-    pub async fn kill(&self) -> anyhow::Result<()> {
+    pub(super) async fn kill(&self) -> anyhow::Result<()> {
         self.end(&[Signal::KILL]).await
     }
 

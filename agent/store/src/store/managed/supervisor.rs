@@ -63,26 +63,26 @@ pub(super) struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    pub fn roster(&self) -> Option<Roster> {
+    pub(super) fn roster(&self) -> Option<Roster> {
         self.outputs.roster.borrow().clone()
     }
 
     /// Lets the agent continue its startup.
-    pub fn release_agent(&mut self) {
+    pub(super) fn release_agent(&mut self) {
         if let Some(ready) = self.outputs.ready.take() {
             let _ = ready.send(Ok(()));
         }
     }
 
     /// Logs a problem that the operator must solve, at most once a minute.
-    pub fn report_problem(&self, problem: &str) {
+    pub(crate) fn report_problem(&self, problem: &str) {
         if self.problems.is_due(now(), problem).is_some() {
             tracing::error!("{problem}");
         }
     }
 
     /// Observes the cluster, and publishes the result.
-    pub async fn observe(&mut self, timeout: Duration) -> Observation {
+    pub(super) async fn observe(&mut self, timeout: Duration) -> Observation {
         let mut seen = self.observer.observe(self.roster().as_ref(), timeout).await;
         self.add_own_site(&mut seen).await;
         let mut activity = self.activity.get();
@@ -138,7 +138,7 @@ impl Supervisor<'_> {
     }
 
     /// Saves the member list of an observation with a quorum. `member_id` is the local member, if this observation identified it.
-    pub fn remember(&mut self, seen: &Observation, member_id: Option<u64>) {
+    pub(super) fn remember(&mut self, seen: &Observation, member_id: Option<u64>) {
         if seen.view.leader.is_none() {
             return;
         }
@@ -167,12 +167,12 @@ impl Supervisor<'_> {
     }
 
     /// The origin of the cluster, if this host has recovered it.
-    pub fn recovered(&self) -> Option<Recovered> {
+    pub(super) fn recovered(&self) -> Option<Recovered> {
         self.roster()?.recovered
     }
 
     /// Changes the record of the recovery, and fails unless the change is saved.
-    pub fn update_recovered(&mut self, change: impl FnOnce(&mut Recovered)) -> anyhow::Result<()> {
+    pub(crate) fn update_recovered(&mut self, change: impl FnOnce(&mut Recovered)) -> anyhow::Result<()> {
         let mut roster = self.roster().unwrap_or_default();
         let Some(recovered) = &mut roster.recovered else { return Ok(()) };
         change(recovered);
@@ -182,7 +182,7 @@ impl Supervisor<'_> {
     }
 
     /// Decides what to do about the cluster of `other`, and reports a refusal.
-    pub async fn meet(&self, relation: Relation, other: &Answer) -> Verdict {
+    pub(super) async fn meet(&self, relation: Relation, other: &Answer) -> Verdict {
         let verdict = recovery::meet(relation, self.activity.get().since_quorum(now()), self.is_unused());
         let endpoint = other.admin.endpoint();
         if verdict == Verdict::Refuse && rate_limit::is_due("etcd refusal") {
@@ -208,12 +208,12 @@ impl Supervisor<'_> {
     }
 
     /// Whether this host has recovered its cluster, and has not started it yet.
-    pub fn is_unused(&self) -> bool {
+    pub(super) fn is_unused(&self) -> bool {
         self.recovered().is_some_and(|recovered| !recovered.has_started)
     }
 
     /// Tells the cluster at `endpoint` that member `name` has run in another one.
-    pub async fn note_split(&self, endpoint: &str, name: &str) {
+    pub(crate) async fn note_split(&self, endpoint: &str, name: &str) {
         let write = async {
             let crate::config::Endpoint { address, .. } = endpoint.parse().ok().context("invalid address")?;
             anyhow::Ok(split::note(&EtcdClient::for_endpoint(&self.local.settings, &address)?, name).await?)
@@ -224,7 +224,7 @@ impl Supervisor<'_> {
     }
 
     /// Keeps the local etcd stopped from now on, and restarts the agent, which stops PostgreSQL. etcd must be stopped.
-    pub fn suspend(&mut self, rival: &Answer) -> anyhow::Result<()> {
+    pub(super) fn suspend(&mut self, rival: &Answer) -> anyhow::Result<()> {
         tracing::error!(
             endpoint = %rival.admin.endpoint(),
             "another etcd cluster of these hosts has a primary, so the one that was recovered on this host stops; \
@@ -236,7 +236,7 @@ impl Supervisor<'_> {
     }
 
     /// Abandons the local data for the cluster of `replacement`. etcd must be stopped.
-    pub fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
+    pub(crate) fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
         let header = replacement.status.header;
         let endpoint = replacement.admin.endpoint().to_string();
         if self.is_unused() {
@@ -253,7 +253,7 @@ impl Supervisor<'_> {
     }
 
     /// Makes a membership change. Returns whether etcd has confirmed it.
-    pub async fn change(&mut self, seen: &Observation, change: Change) -> bool {
+    pub(super) async fn change(&mut self, seen: &Observation, change: Change) -> bool {
         let (done, member) = match change {
             Change::AddLearner => ("added a learner to etcd", self.local.name().to_owned()),
             Change::Promote(id) => ("promoted an etcd learner to a voting member", seen.label(id)),

@@ -55,13 +55,13 @@ pub(super) struct Upkeep<'a> {
 }
 
 impl<'a> Upkeep<'a> {
-    pub fn new(supervisor: Supervisor<'a>) -> Upkeep<'a> {
+    pub(super) fn new(supervisor: Supervisor<'a>) -> Upkeep<'a> {
         let maintenance = compaction::resume(&supervisor.local.config.data_dir, now());
         Upkeep { supervisor, maintenance, restart_lock: None }
     }
 
     /// Supervises etcd. It returns only after it has told a starting agent that etcd cannot run.
-    pub async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         let Err(error) = self.supervise().await;
         if let Some(ready) = self.supervisor.outputs.ready.take() {
             let _ = ready.send(Err(error));

@@ -27,13 +27,13 @@ pub(super) struct Multi<'a> {
 }
 
 impl<'a> Multi<'a> {
-    pub fn new(root: &'a str, base: &Listing) -> Multi<'a> {
+    pub(super) fn new(root: &'a str, base: &Listing) -> Multi<'a> {
         let nodes = base.iter().map(|(path, node)| (path.clone(), node.lease)).collect();
         Multi { root, nodes, operations: Vec::new() }
     }
 
     /// Requires that `path` is as in `base`. A version starts again when a node is recreated, so the node's children must exist too.
-    pub fn require_unchanged(&mut self, base: &Listing, path: &str) {
+    pub(crate) fn require_unchanged(&mut self, base: &Listing, path: &str) {
         let Some(node) = base.get(path) else {
             // ZooKeeper has no check for absence.
             self.create(path, &[], None);
@@ -45,7 +45,7 @@ impl<'a> Multi<'a> {
         self.operations.extend(children.map(|child| Operation::Check(child.clone(), -1)));
     }
 
-    pub fn apply(&mut self, write: &Write) {
+    pub(super) fn apply(&mut self, write: &Write) {
         match write {
             Write::Put(path, value) => self.put(path, value, None),
             Write::PutExpiring(path, value, lease) => self.put(path, value, Some(*lease)),
@@ -54,7 +54,7 @@ impl<'a> Multi<'a> {
         }
     }
 
-    pub fn has(&self, path: &str) -> bool {
+    pub(super) fn has(&self, path: &str) -> bool {
         self.nodes.contains_key(path)
     }
 

@@ -31,7 +31,7 @@ pub(super) fn parse(server: &str) -> Address {
 
 impl Servers {
     /// Opens a session at one `address` of `server`. One with a `ttl` outlasts its client, like a lease in etcd.
-    pub async fn connect(
+    pub(super) async fn connect(
         &self,
         server: &str,
         address: SocketAddr,
@@ -122,7 +122,7 @@ impl Servers {
         all.into_iter().map(|(address, mode)| (name(address), mode)).collect()
     }
 
-    pub async fn describe(&self) -> Vec<Server> {
+    pub(super) async fn describe(&self) -> Vec<Server> {
         let modes = join_all(self.store.endpoints.iter().map(|server| self.modes(server))).await;
         let describe = |(name, mode): (String, Result<Option<String>, String>)| {
             let role = mode.clone().ok().flatten();

@@ -42,13 +42,13 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn id(&self) -> i64 {
+    pub(super) fn id(&self) -> i64 {
         self.client.session_id().0
     }
 
     /// Returns when the server has all writes that were committed before this call. `sync` cannot promise that, because a deposed
     /// leader answers it alone. A transaction passes through a quorum even if it writes nothing or fails.
-    pub async fn catch_up(&self) -> Result<(), Error> {
+    pub(super) async fn catch_up(&self) -> Result<(), Error> {
         let mut transaction = self.client.new_multi_writer();
         transaction.add_check_version("/", -1)?;
         match transaction.commit().await {
@@ -72,7 +72,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    pub fn new(servers: Arc<Servers>) -> Sessions {
+    pub(super) fn new(servers: Arc<Servers>) -> Sessions {
         Sessions { servers, state: Arc::default(), ttl: watch::Sender::default(), suspicion: Arc::default() }
     }
 
@@ -97,17 +97,17 @@ impl Sessions {
     }
 
     /// The server in use, or else all of them.
-    pub fn endpoint(&self) -> String {
+    pub(super) fn endpoint(&self) -> String {
         let current = self.state.get().and_then(|state| state.borrow().clone()?.ok());
         current.map_or_else(|| self.servers.store.endpoints.join(","), |session| session.server)
     }
 
     /// Makes the session a lease with this `ttl`.
-    pub fn set_ttl(&self, ttl: Duration) {
+    pub(crate) fn set_ttl(&self, ttl: Duration) {
         self.ttl.send_if_modified(|current| current.replace(ttl) != Some(ttl));
     }
 
-    pub async fn current(&self) -> Result<Session, StoreError> {
+    pub(super) async fn current(&self) -> Result<Session, StoreError> {
         let mut state = self.state();
         let ended = || StoreError::new("the connection to ZooKeeper has been closed".to_owned(), false);
         state
@@ -119,13 +119,13 @@ impl Sessions {
     }
 
     /// Returns when `session` is no longer the current one.
-    pub async fn replaced(&self, session: &Session) {
+    pub(super) async fn replaced(&self, session: &Session) {
         let is_current = |state: &State| matches!(state, Some(Ok(current)) if current.id() == session.id());
         let _ = self.state().wait_for(|state| !is_current(state)).await;
     }
 
     /// Waits for a request on `session`, unless another server turns out to answer first.
-    pub async fn supervise<T>(
+    pub(super) async fn supervise<T>(
         &self,
         session: &Session,
         request: impl Future<Output = Result<T, Error>>,

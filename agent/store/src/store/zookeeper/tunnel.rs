@@ -18,7 +18,7 @@ pub(super) struct Tunnel {
 }
 
 impl Tunnel {
-    pub async fn open(server: ClientStream) -> io::Result<Tunnel> {
+    pub(super) async fn open(server: ClientStream) -> io::Result<Tunnel> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let entrance = listener.local_addr()?;
         let mut server = Some(server);
@@ -35,7 +35,7 @@ impl Tunnel {
     }
 
     /// Keeps the port for as long as the library may reconnect, because it would send its credentials to the port's next owner.
-    pub fn keep_for(self, client: &Client) {
+    pub(crate) fn keep_for(self, client: &Client) {
         let mut session = client.state_watcher();
         tokio::spawn(async move {
             while !session.state().is_terminated() {

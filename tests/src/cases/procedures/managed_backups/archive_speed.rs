@@ -50,7 +50,7 @@ impl Server {
     }
 }
 
-pub fn compare(cluster: &Cluster) -> Result<()> {
+pub(super) fn compare(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     let repository = Repository::s3(cluster)?;
     repository.set_up(&a, &[])?.checked()?;

@@ -24,7 +24,7 @@ fn check(node: &Node, arguments: &[&str], rows: &str) -> Result<()> {
 }
 
 /// A new stanza with encryption leaves the earlier backups usable, and they are not mistaken for the current ones.
-pub fn stanza(cluster: &Cluster) -> Result<()> {
+pub(super) fn stanza(cluster: &Cluster) -> Result<()> {
     let ((_, [a]), [_, new]) = (fixture::start(cluster)?, cluster.nodes());
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;
@@ -43,7 +43,7 @@ pub fn stanza(cluster: &Cluster) -> Result<()> {
 }
 
 /// A cluster from `init --from-backup` does not restore that backup again, and goes through a point-in-time recovery.
-pub fn later_recovery(cluster: &Cluster) -> Result<()> {
+pub(crate) fn later_recovery(cluster: &Cluster) -> Result<()> {
     let ((_, [old]), [_, a, b]) = (fixture::start(cluster)?, cluster.nodes());
     let repository = Repository::directory(cluster)?;
     repository.set_up(&old, &[])?.checked()?;
@@ -84,7 +84,7 @@ pub fn later_recovery(cluster: &Cluster) -> Result<()> {
 }
 
 /// The WAL after the backup has more prepared transactions than the backup allows, and a tablespace that no longer exists.
-pub fn unusual_wal(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unusual_wal(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
     write(&a, 1)?;
@@ -107,7 +107,7 @@ pub fn unusual_wal(cluster: &Cluster) -> Result<()> {
 }
 
 /// A backup continues through a stall of etcd, during which the leader briefly stops answering as the primary.
-pub fn stalled_store(cluster: &Cluster) -> Result<()> {
+pub(crate) fn stalled_store(cluster: &Cluster) -> Result<()> {
     let (_, [a, b, c]) = fixture::start(cluster)?;
     Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
     let primary = cluster.wait_healthy()?;

@@ -9,7 +9,7 @@ use crate::cases::procedures::deployment::refused;
 const SUM: &str = "SELECT sum(id) FROM orders";
 
 /// Adds a row, takes a backup with these options, and returns its label.
-pub fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
+pub(super) fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
     node.sql(&format!("INSERT INTO orders VALUES ({id})"))?;
     node.cli(&[&["backup", "run"], options].concat())?.checked()?;
     let listing = fixture::list(node)?;
@@ -18,14 +18,14 @@ pub fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
 }
 
 /// Checks that a restore with these `arguments` uses the backup `label`, and has rows with this `sum`.
-pub fn check(node: &Node, arguments: &[&str], label: &str, sum: &str) -> Result<()> {
+pub(super) fn check(node: &Node, arguments: &[&str], label: &str, sum: &str) -> Result<()> {
     let copy = Copy::restore(node, arguments)?;
     ensure!(copy.fields["backup"] == label, "the copy is {}", copy.fields);
     ensure!(copy.sql(SUM)? == sum, "the copy has the sum {}", copy.sql(SUM)?);
     copy.discard()
 }
 
-pub fn fall_back(cluster: &Cluster) -> Result<()> {
+pub(super) fn fall_back(cluster: &Cluster) -> Result<()> {
     let (_, [a, b]) = fixture::start(cluster)?;
     let [_, _, new] = cluster.nodes();
     let repository = Repository::directory(cluster)?.encrypted(cluster)?;
@@ -76,7 +76,7 @@ pub fn fall_back(cluster: &Cluster) -> Result<()> {
     new.sql(SUM).and_then(|sum| (sum == "15").then_some(()).with_context(|| format!("the sum is {sum}")))
 }
 
-pub fn after_end(cluster: &Cluster) -> Result<()> {
+pub(crate) fn after_end(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;

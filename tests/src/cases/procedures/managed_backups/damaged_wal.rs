@@ -34,7 +34,7 @@ fn check_offer(node: &Node, target: &str, name: &str, expected: &str) -> Result<
     copy.discard()
 }
 
-pub fn recoveries(cluster: &Cluster) -> Result<()> {
+pub(super) fn recoveries(cluster: &Cluster) -> Result<()> {
     let (_, [old]) = fixture::start(cluster)?;
     let [_, new] = cluster.nodes();
     old.sql(

@@ -14,14 +14,15 @@ use crate::s3;
 use crate::system::postgres;
 
 /// The secrets, which no output may contain.
-pub const ENCRYPTION_KEY: &str = "key with #, = and 'quotes' 7f3a";
-pub const S3_SECRET: &str = s3::SECRET;
+pub(crate) const ENCRYPTION_KEY: &str = "key with #, = and 'quotes' 7f3a";
+pub(crate) const S3_SECRET: &str = s3::SECRET;
 
 /// A script that waits until pgBackRest copies files on this host, and stops it there.
-pub const FREEZE_BACKUP: &str = "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done";
+pub(crate) const FREEZE_BACKUP: &str =
+    "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done";
 
 /// Gives all hosts a pgBackRest that supports PostgreSQL `major`. Debian 12's supports up to 15.
-pub fn provide_pgbackrest(cluster: &Cluster, major: u32) -> Result<()> {
+pub(crate) fn provide_pgbackrest(cluster: &Cluster, major: u32) -> Result<()> {
     let client = cluster.client();
     if major > 15 && client.run(&["pgbackrest", "version"])? == "pgBackRest 2.45" {
         client.add_program(&postgres::newest_pgbackrest()?)?;
@@ -30,7 +31,7 @@ pub fn provide_pgbackrest(cluster: &Cluster, major: u32) -> Result<()> {
 }
 
 /// Starts `N` members without backups. The first one leads.
-pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
+pub(crate) fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
     let nodes = cluster.nodes::<N>();
     deployment::init(&nodes[0], &[])?.checked()?;
     nodes[0].start()?;
@@ -43,14 +44,14 @@ pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
 }
 
 /// Joins `node`, and waits until it streams.
-pub fn add(node: &Node, member: &Node) -> Result<()> {
+pub(crate) fn add(node: &Node, member: &Node) -> Result<()> {
     deployment::join(node, member, &[])?.checked()?;
     node.start()?;
     node.wait_ok("/replica")
 }
 
 /// A repository on the client host.
-pub struct Repository {
+pub(crate) struct Repository {
     pub location: String,
     /// The options with which it is read.
     pub access: Vec<String>,
@@ -60,13 +61,13 @@ pub struct Repository {
 
 impl Repository {
     /// An empty directory, which all hosts see.
-    pub fn directory(cluster: &Cluster) -> Result<Repository> {
+    pub(crate) fn directory(cluster: &Cluster) -> Result<Repository> {
         let location = cluster.client().sh("mkdir 'the backups'; realpath 'the backups'")?;
         Ok(Repository { location, access: Vec::new(), server: None })
     }
 
     /// A bucket of SeaweedFS, with TLS and credentials.
-    pub fn s3(cluster: &Cluster) -> Result<Repository> {
+    pub(crate) fn s3(cluster: &Cluster) -> Result<Repository> {
         let (client, address) = (cluster.client(), CLIENT.address());
         client.sh(&s3::prepare(&address))?;
         client.sh(&format!("printf '[default]\\naws_access_key_id = backups\\naws_secret_access_key = {S3_SECRET}\\n' > credentials"))?;
@@ -83,7 +84,7 @@ impl Repository {
     }
 
     /// Starts the S3 server, and waits until it has the bucket.
-    pub fn start_server(&mut self, cluster: &Cluster) -> Result<()> {
+    pub(crate) fn start_server(&mut self, cluster: &Cluster) -> Result<()> {
         let (client, address) = (cluster.client(), CLIENT.address());
         self.server = Some(client.spawn(&["sh", "-c", &s3::serve(&address)?])?);
         let script = s3::create_bucket(&address);
@@ -91,7 +92,7 @@ impl Repository {
     }
 
     /// Adds encryption, with a key file as an editor on Windows saves it.
-    pub fn encrypted(mut self, cluster: &Cluster) -> Result<Repository> {
+    pub(crate) fn encrypted(mut self, cluster: &Cluster) -> Result<Repository> {
         let file = cluster.client().home().join("backup.key");
         std::fs::write(&file, format!("\u{feff}{ENCRYPTION_KEY}\r\n"))?;
         self.access.extend(["--encryption-key-file".to_owned(), file.display().to_string()]);
@@ -104,7 +105,7 @@ impl Repository {
     }
 
     /// Runs `primacy backup setup`, and returns when the present time is a valid target.
-    pub fn set_up(&self, node: &Node, more: &[&str]) -> Result<Output> {
+    pub(crate) fn set_up(&self, node: &Node, more: &[&str]) -> Result<Output> {
         let output = node.cli(&self.words(&["backup", "setup", "--force", "--repository"], more))?;
         // pgBackRest records the end of a backup in whole seconds, so the earliest target is the next one.
         let fraction = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
@@ -113,18 +114,18 @@ impl Repository {
     }
 
     /// Runs `primacy init --from-backup`.
-    pub fn init(&self, node: &Node, more: &[&str]) -> Result<Output> {
+    pub(crate) fn init(&self, node: &Node, more: &[&str]) -> Result<Output> {
         deployment::init(node, &self.words(&["--from-backup"], more))
     }
 }
 
 /// The output of `primacy backup list`.
-pub fn list(node: &Node) -> Result<Value> {
+pub(crate) fn list(node: &Node) -> Result<Value> {
     json(node.cli(&["backup", "list", "-o", "json"])?)
 }
 
 /// The types of the backups, such as `full incr`.
-pub fn types(node: &Node) -> Result<String> {
+pub(crate) fn types(node: &Node) -> Result<String> {
     let listing = list(node)?;
     Ok(listing["backups"]
         .as_array()
@@ -141,30 +142,30 @@ fn json(output: Output) -> Result<Value> {
 }
 
 /// The primary's time, as a target.
-pub fn now(primary: &Node) -> Result<String> {
+pub(crate) fn now(primary: &Node) -> Result<String> {
     primary.sql("SELECT clock_timestamp()")
 }
 
 /// A copy from `primacy restore`.
-pub struct Copy {
+pub(crate) struct Copy {
     node: Node,
     pub fields: Value,
 }
 
 impl Copy {
-    pub fn restore(node: &Node, arguments: &[&str]) -> Result<Copy> {
+    pub(crate) fn restore(node: &Node, arguments: &[&str]) -> Result<Copy> {
         let fields = json(node.cli(&[&["restore", "-o", "json", "--to"], arguments].concat())?)?;
         Ok(Copy { node: node.clone(), fields })
     }
 
-    pub fn sql(&self, statement: &str) -> Result<String> {
+    pub(crate) fn sql(&self, statement: &str) -> Result<String> {
         self.node.sql_in(
             &format!("host={} dbname=postgres", self.fields["host"].as_str().context("no host")?),
             &[statement],
         )
     }
 
-    pub fn discard(self) -> Result<()> {
+    pub(crate) fn discard(self) -> Result<()> {
         self.node
             .cli(&["restore", "--discard", self.fields["copy"].as_str().context("no name")?])?
             .checked()
@@ -173,7 +174,7 @@ impl Copy {
 }
 
 /// Runs the commands that `primacy restore` has `printed`, as an operator pastes them.
-pub fn paste(node: &Node, printed: &str, containing: &[&str], table: &str) -> Result<()> {
+pub(crate) fn paste(node: &Node, printed: &str, containing: &[&str], table: &str) -> Result<()> {
     let commands = printed
         .lines()
         .filter(|line| line.starts_with("  ") && containing.iter().any(|it| line.contains(it)));
@@ -184,7 +185,7 @@ pub fn paste(node: &Node, printed: &str, containing: &[&str], table: &str) -> Re
 }
 
 /// The findings of `primacy doctor` on backups.
-pub fn findings(node: &Node) -> Result<String> {
+pub(crate) fn findings(node: &Node) -> Result<String> {
     let report = node.cli(&["doctor", "-o", "tsv"])?.text;
     let is_finding = |line: &&str| {
         line.starts_with("backup.") && !["\tok\t", "\tskipped\t"].iter().any(|it| line.contains(it))
@@ -194,7 +195,7 @@ pub fn findings(node: &Node) -> Result<String> {
 }
 
 /// Waits until those findings contain `text`, or until there are none if it is empty.
-pub fn wait_finding(node: &Node, text: &str) -> Result<()> {
+pub(crate) fn wait_finding(node: &Node, text: &str) -> Result<()> {
     wait_until(&format!("doctor reports {text:?}"), TIMEOUT, || {
         let found = findings(node)?;
         ensure!(found.contains(text) && found.is_empty() == text.is_empty(), "{found}");
@@ -203,7 +204,7 @@ pub fn wait_finding(node: &Node, text: &str) -> Result<()> {
 }
 
 /// Runs a script as root in the host's mount namespace, so that its mounts are that host's alone.
-pub fn as_root(node: &Node, script: &str) -> Result<()> {
+pub(crate) fn as_root(node: &Node, script: &str) -> Result<()> {
     let init = std::fs::read_to_string(node.directory().join("init.pid"))?;
     let status = Command::new("nsenter")
         .args(["--target", &init, "--mount", "--pid", "sh", "-ec", script])
@@ -213,7 +214,7 @@ pub fn as_root(node: &Node, script: &str) -> Result<()> {
 }
 
 /// The connection string of the role `app` for whichever of `nodes` is writable.
-pub fn application(nodes: &[&Node]) -> String {
+pub(crate) fn application(nodes: &[&Node]) -> String {
     let hosts: Vec<_> = nodes.iter().map(|node| node.host.address()).collect();
     format!(
         "host={} dbname=postgres user=app password=app target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=3000",
@@ -222,7 +223,7 @@ pub fn application(nodes: &[&Node]) -> String {
 }
 
 /// Creates pgbench's tables for the role `app`.
-pub fn create_pgbench(client: &Shell, primary: &Node, scale: u32) -> Result<()> {
+pub(crate) fn create_pgbench(client: &Shell, primary: &Node, scale: u32) -> Result<()> {
     primary.sql("GRANT ALL ON SCHEMA public TO app")?;
     let job =
         client.spawn(&["pgbench", "-iq", "-IdtGvp", &format!("-s{scale}"), &application(&[primary])])?;

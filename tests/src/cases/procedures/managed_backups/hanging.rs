@@ -6,7 +6,7 @@ use super::fixture::{self, Repository, as_root};
 use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 
 /// A planned switchover hands over after a clean shutdown, although `archive_command` cannot be killed.
-pub fn switchover(cluster: &Cluster) -> Result<()> {
+pub(super) fn switchover(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;

@@ -18,7 +18,7 @@ fn start_time(node: &Node) -> Result<String> {
 }
 
 /// `backup setup` is refused, interrupted and repeated.
-pub fn setup(cluster: &Cluster) -> Result<()> {
+pub(super) fn setup(cluster: &Cluster) -> Result<()> {
     let (_, [a, b]) = fixture::start(cluster)?;
     let (repository, started) = (Repository::directory(cluster)?.encrypted(cluster)?, start_time(&a)?);
     let setup = |more: &[&str]| a.cli(&[&["backup", "setup", "--force"], more].concat());
@@ -92,7 +92,7 @@ pub fn setup(cluster: &Cluster) -> Result<()> {
 }
 
 /// `restore` and `backup verify` with bad targets, too little space, a gap and damaged data.
-pub fn restore(cluster: &Cluster) -> Result<()> {
+pub(super) fn restore(cluster: &Cluster) -> Result<()> {
     let (ledger, [a]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;
@@ -146,7 +146,7 @@ pub fn restore(cluster: &Cluster) -> Result<()> {
 }
 
 /// A backup that fills the repository is removed, so that archiving continues.
-pub fn full_repository(cluster: &Cluster) -> Result<()> {
+pub(crate) fn full_repository(cluster: &Cluster) -> Result<()> {
     let (ledger, [a]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     as_root(&a, &format!("mount -t tmpfs -o size=300m,mode=1777 tmpfs '{}'", repository.location))?;
@@ -182,7 +182,7 @@ pub fn full_repository(cluster: &Cluster) -> Result<()> {
 }
 
 /// The S3 server refuses the credentials, and later is down during a failover.
-pub fn s3_outage(cluster: &Cluster) -> Result<()> {
+pub(crate) fn s3_outage(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b, c]) = fixture::start(cluster)?;
     let mut repository = Repository::s3(cluster)?;
     let setup = |location: &str, access: &[String]| {

@@ -23,7 +23,7 @@ use crate::system::postgres;
 use crate::system::released::{BASELINE, V0_3};
 use anyhow::Result;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("backup-restore", |cluster| run(cluster, recovery::dropped_table)),
     Case::quick("backup-open-api", |cluster| run(cluster, open_api::commands)),
     Case::full("backup-open-api-consul", |cluster| run(cluster, open_api::commands)).on(Store::Consul),

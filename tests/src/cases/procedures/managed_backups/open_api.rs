@@ -24,7 +24,7 @@ fn check_closed(node: &Node, repository: &Repository) -> Result<()> {
 }
 
 /// Anonymous requests are refused, and the commands work.
-pub fn commands(cluster: &Cluster) -> Result<()> {
+pub(super) fn commands(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&b, &[])?.checked()?;
@@ -45,7 +45,7 @@ pub fn commands(cluster: &Cluster) -> Result<()> {
 }
 
 /// The route is closed in a cluster without backups, and a member lists its backups without the store.
-pub fn without_store(cluster: &Cluster) -> Result<()> {
+pub(crate) fn without_store(cluster: &Cluster) -> Result<()> {
     let [a] = cluster.start()?;
     let repository = Repository::directory(cluster)?;
     check_closed(&a, &repository)?;

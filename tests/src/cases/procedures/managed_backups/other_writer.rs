@@ -8,7 +8,7 @@ use crate::cases::procedures::deployment::refused;
 
 const ROWS: &str = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM orders";
 
-pub fn two_histories(cluster: &Cluster) -> Result<()> {
+pub(crate) fn two_histories(cluster: &Cluster) -> Result<()> {
     let (_, [production]) = fixture::start(cluster)?;
     let [_, drill, new] = cluster.nodes();
     let repository = Repository::directory(cluster)?;

@@ -15,7 +15,7 @@ const OVERLOAD: &str = "SET ROLE app; CREATE TABLE callers (name text); \
     CREATE AGGREGATE public.json_agg(text[]) (sfunc = keep, stype = json, finalfunc = record)";
 
 /// The objects and settings of an ordinary role do not affect a copy's superuser, and its socket stays in its directory.
-pub fn ordinary_role(cluster: &Cluster) -> Result<()> {
+pub(crate) fn ordinary_role(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     a.sql("GRANT CREATE ON SCHEMA public TO app")?;
     a.sql(OVERLOAD)?;
@@ -48,7 +48,7 @@ pub fn ordinary_role(cluster: &Cluster) -> Result<()> {
 }
 
 /// Root's commands run no program of the agent's user as root, and do not act as a third user.
-pub fn root(cluster: &Cluster) -> Result<()> {
+pub(super) fn root(cluster: &Cluster) -> Result<()> {
     const DAEMON: u32 = 1;
     let (_, [a]) = fixture::start(cluster)?;
     let own = a.sh("id -un")?;

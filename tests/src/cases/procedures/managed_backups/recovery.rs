@@ -28,7 +28,7 @@ fn drop_and_recover(primary: &Node, node: &Node) -> Result<()> {
 }
 
 /// Sets up encrypted backups, adds a member, and restores a table on that member.
-pub fn dropped_table(cluster: &Cluster) -> Result<()> {
+pub(crate) fn dropped_table(cluster: &Cluster) -> Result<()> {
     let ((_, [a]), [_, b]) = (fixture::start(cluster)?, cluster.nodes());
     Repository::directory(cluster)?.encrypted(cluster)?.set_up(&a, &[])?.checked()?;
     fixture::add(&b, &a)?;
@@ -79,7 +79,7 @@ fn fail_over_during_backup(cluster: &Cluster, nodes: &[&Node]) -> Result<Node> {
 }
 
 /// The manual's steps under pgbench, from the setup to the loss of all hosts.
-pub fn by_the_manual(cluster: &Cluster, is_s3: bool) -> Result<()> {
+pub(crate) fn by_the_manual(cluster: &Cluster, is_s3: bool) -> Result<()> {
     let ((ledger, [a, b, c]), client) = (fixture::start(cluster)?, cluster.client());
     let repository =
         if is_s3 { Repository::s3(cluster)?.encrypted(cluster)? } else { Repository::directory(cluster)? };
@@ -129,7 +129,7 @@ fn recreate(cluster: &Cluster, repository: &Repository, ledger: &Ledger) -> Resu
 }
 
 /// Hand-written files give a schedule, which continues over a switchover, with retention and verifications.
-pub fn schedule(cluster: &Cluster) -> Result<()> {
+pub(super) fn schedule(cluster: &Cluster) -> Result<()> {
     let repository = Repository::directory(cluster)?;
     let retention = json!({"repo1-retention-full-type": "count", "repo1-retention-full": 2});
     cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location, "encrypted": true, "full_every": "60s",
@@ -160,7 +160,7 @@ pub fn schedule(cluster: &Cluster) -> Result<()> {
 }
 
 /// A cluster that is created beside the living one leaves that one's stanza alone.
-pub fn second_cluster(cluster: &Cluster) -> Result<()> {
+pub(crate) fn second_cluster(cluster: &Cluster) -> Result<()> {
     let ((ledger, [old]), [_, new, third]) = (fixture::start(cluster)?, cluster.nodes());
     let repository = Repository::directory(cluster)?.encrypted(cluster)?;
     repository.set_up(&old, &[])?.checked()?;
@@ -187,7 +187,7 @@ pub fn second_cluster(cluster: &Cluster) -> Result<()> {
 }
 
 /// A copy reaches each kind of target, and touches neither a tablespace nor a publisher nor the archive.
-pub fn isolation(cluster: &Cluster) -> Result<()> {
+pub(super) fn isolation(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     let space = |name: &str| {
         a.sh(&format!("mkdir {name}; realpath {name}"))

@@ -10,7 +10,7 @@ use crate::cases::procedures::ledger::Rows;
 use crate::cases::procedures::upgrade::replace_agent;
 use crate::system::released;
 
-pub fn upgrade(cluster: &Cluster) -> Result<()> {
+pub(super) fn upgrade(cluster: &Cluster) -> Result<()> {
     let old = released::BASELINE.agent()?;
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
     let (ledger, nodes) = fixture::start::<2>(cluster)?;
@@ -52,7 +52,7 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
 }
 
 /// The tested agents start on the stopped cluster that `init` of this release has made, and use its backups.
-pub fn stopped(cluster: &Cluster, release: released::Release) -> Result<()> {
+pub(super) fn stopped(cluster: &Cluster, release: released::Release) -> Result<()> {
     let old = release.agent()?;
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
     let (ledger, nodes) = fixture::start::<2>(cluster)?;

@@ -55,7 +55,7 @@ fn oldest_label(node: &Node) -> Result<String> {
     Ok(listing["backups"][0]["label"].as_str().context("no backup")?.to_owned())
 }
 
-pub fn by_days(cluster: &Cluster) -> Result<()> {
+pub(crate) fn by_days(cluster: &Cluster) -> Result<()> {
     wrap_pgbackrest(cluster)?;
     let (_, [a, b]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;

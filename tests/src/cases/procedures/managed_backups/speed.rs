@@ -29,7 +29,7 @@ fn restore_directly(node: &Node, time: &str) -> Result<()> {
     .map(drop)
 }
 
-pub fn compare(cluster: &Cluster) -> Result<()> {
+pub(super) fn compare(cluster: &Cluster) -> Result<()> {
     let ((_, [a]), client) = (fixture::start(cluster)?, cluster.client());
     Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
     for scale in [10, 100] {

@@ -14,7 +14,7 @@ case " $* " in *" backup --type "*) [ -e "HOME/race.sql" ] && psql -Xq -h "HOME/
 exec "HOME/real/pgbackrest" "$@"
 "#;
 
-pub fn manifests(cluster: &Cluster) -> Result<()> {
+pub(super) fn manifests(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;

@@ -22,7 +22,7 @@ fn wait_metric(node: &Node, name: &str, value: &str) -> Result<()> {
     })
 }
 
-pub fn gap_and_damage(cluster: &Cluster) -> Result<()> {
+pub(crate) fn gap_and_damage(cluster: &Cluster) -> Result<()> {
     let (_, [a]) = fixture::start(cluster)?;
     let repository = Repository::directory(cluster)?;
     repository.set_up(&a, &[])?.checked()?;

@@ -81,7 +81,7 @@ fn start_configured<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node;
 }
 
 /// A recovery from a backup with older passwords and settings, and a second one into the history that the first has abandoned.
-pub fn twice(cluster: &Cluster) -> Result<()> {
+pub(super) fn twice(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes @ [_, _, _]) = fixture::start(cluster)?;
     let [a, b, c] = &nodes;
     Repository::directory(cluster)?.set_up(a, &[])?.checked()?;
@@ -117,7 +117,7 @@ pub fn twice(cluster: &Cluster) -> Result<()> {
 }
 
 /// One recovery under load, on the store of the case.
-pub fn once(cluster: &Cluster) -> Result<()> {
+pub(super) fn once(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start_configured::<2>(cluster)?;
     let (expected, time) = moment(&ledger, &nodes[0])?;
     let writer = ledger.keep_writing(&[&nodes[0]])?;
@@ -127,7 +127,7 @@ pub fn once(cluster: &Cluster) -> Result<()> {
 }
 
 /// What a copy leaves behind: its subscription, its limits, more WAL than a checkpoint keeps, and the records of the switch.
-pub fn aftermath(cluster: &Cluster) -> Result<()> {
+pub(crate) fn aftermath(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     cluster.parameters(json!({"max_connections": 50}));
     let (ledger, nodes) = start_configured::<2>(cluster)?;
@@ -166,7 +166,7 @@ pub fn aftermath(cluster: &Cluster) -> Result<()> {
 }
 
 /// The only member has a tablespace, and its copy is on another volume.
-pub fn tablespace(cluster: &Cluster) -> Result<()> {
+pub(super) fn tablespace(cluster: &Cluster) -> Result<()> {
     let (ledger, [a]) = fixture::start(cluster)?;
     let location = a.sh("mkdir space scratch; realpath space")?;
     a.sql(&format!("CREATE TABLESPACE space LOCATION '{location}'"))?;
@@ -188,7 +188,7 @@ pub fn tablespace(cluster: &Cluster) -> Result<()> {
 }
 
 /// Only a standby that cannot be elected is running. The former primary returns while that one is down.
-pub fn without_primary(cluster: &Cluster) -> Result<()> {
+pub(super) fn without_primary(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let (ledger, nodes) = start_configured::<3>(cluster)?;
     let [a, b, c] = &nodes;
@@ -212,7 +212,7 @@ pub fn without_primary(cluster: &Cluster) -> Result<()> {
 }
 
 /// In each stage, kills the host with the copy (0), the primary's (1) or the third one (2), and starts it again after `ttl`.
-pub fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
+pub(super) fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
     let (ledger, nodes) = fixture::start::<3>(cluster)?;
     Repository::directory(cluster)?.set_up(&nodes[0], &[])?.checked()?;
     for line in STAGES {
@@ -238,7 +238,7 @@ pub fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
 }
 
 /// Each mistake is refused while the primary keeps running. An abort leaves the old data and a usable copy.
-pub fn mistakes(cluster: &Cluster) -> Result<()> {
+pub(super) fn mistakes(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = fixture::start::<2>(cluster)?;
     let [a, b] = &nodes;
     Repository::directory(cluster)?.set_up(a, &[])?.checked()?;

@@ -21,7 +21,7 @@ fn register(node: &Node, major: u32) -> Result<()> {
 }
 
 /// One member is unregistered by its operator, and the other by the upgrade. Both keep their data and their settings.
-pub fn registration(cluster: &Cluster) -> Result<()> {
+pub(super) fn registration(cluster: &Cluster) -> Result<()> {
     if paths::program("pg_dropcluster").is_none() {
         bail!(Skipped("this needs Debian's postgresql-common".to_owned()));
     }

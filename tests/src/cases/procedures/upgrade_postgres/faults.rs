@@ -37,7 +37,7 @@ const NO_SUBSCRIPTIONS: &str =
     "DO $$ BEGIN FOR n IN 1..11 LOOP EXECUTE 'DROP SUBSCRIPTION s' || n; END LOOP; END $$";
 
 /// Each mistake gets an error that names it, while the primary keeps running.
-pub fn mistakes(cluster: &Cluster) -> Result<()> {
+pub(super) fn mistakes(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<2>(cluster)?;
     let ([a, b], old) = (&nodes, postgres::major()?);
     let postmaster = a.processes()?.postmaster;
@@ -117,7 +117,7 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
 }
 
 /// Failures after the primary has stopped return to the old version. A later attempt succeeds.
-pub fn late_failures(cluster: &Cluster) -> Result<()> {
+pub(crate) fn late_failures(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<2>(cluster)?;
     let old = postgres::major()?;
     let writer = ledger.keep_writing(&[&nodes[0], &nodes[1]])?;
@@ -176,7 +176,7 @@ pub fn late_failures(cluster: &Cluster) -> Result<()> {
 }
 
 /// In each stage, kills the host of the primary (0) or of a standby (1), and starts it again after `ttl`.
-pub fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
+pub(super) fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
     let (mut ledger, mut nodes) = start::<3>(cluster)?;
     for stage in STAGES {
         let primary = cluster.wait_healthy()?;

@@ -11,12 +11,12 @@ use crate::system::paths;
 use crate::system::postgres::{self, Choice};
 use crate::tally::Skipped;
 
-pub const NEW: u32 = 18;
+pub(super) const NEW: u32 = 18;
 
 /// The time limit for one upgrade, in seconds.
-pub const UPGRADE_TIMEOUT: u64 = 900;
+pub(crate) const UPGRADE_TIMEOUT: u64 = 900;
 
-pub fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
+pub(super) fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
     let is_available = Choice::Major(NEW).find().is_some() || paths::program("micromamba").is_some();
     if postgres::major()? >= NEW || !is_available {
         bail!(Skipped(format!(
@@ -30,12 +30,12 @@ pub fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
     case(cluster)
 }
 
-pub fn new_programs() -> Result<String> {
+pub(crate) fn new_programs() -> Result<String> {
     Ok(Choice::Major(NEW).provide()?.display().to_string())
 }
 
 /// Starts `N` members in quorum mode. The first one leads.
-pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
+pub(super) fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
     let nodes = cluster.start::<N>()?;
     let ledger = Ledger::create(cluster.client(), &nodes[0])?;
     ledger.write(&nodes[0])?;
@@ -43,25 +43,25 @@ pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
 }
 
 /// Deletes the cluster of these `nodes`, and keeps the client's files.
-pub fn remove(cluster: &Cluster, nodes: &[Node]) -> Result<()> {
+pub(super) fn remove(cluster: &Cluster, nodes: &[Node]) -> Result<()> {
     nodes.iter().try_for_each(Node::stop)?;
     nodes.iter().try_for_each(|node| node.sh("rm -rf data* /dev/shm/space*").map(drop))?;
     cluster.etcdctl(&["del", "--prefix", "/service/"]).map(drop)
 }
 
 /// Starts the command on `node`. It uses the lab's new programs unless the `options` name others.
-pub fn spawn(node: &Node, options: &[&str]) -> Result<Job> {
+pub(super) fn spawn(node: &Node, options: &[&str]) -> Result<Job> {
     let (program, to, config, dir) = (node.program(), NEW.to_string(), node.config_file(), new_programs()?);
     let programs = if options.contains(&"--bin-dir") { &[][..] } else { &["--bin-dir", &dir] };
     node.spawn(&[&[&program, "upgrade-postgres", "--to", &to, "-c", &config], programs, options].concat())
 }
 
-pub fn upgrade(node: &Node, options: &[&str]) -> Result<Output> {
+pub(super) fn upgrade(node: &Node, options: &[&str]) -> Result<Output> {
     spawn(node, options)?.wait(UPGRADE_TIMEOUT)
 }
 
 /// Returns as soon as `node` has logged a stage of the upgrade itself, beyond the `offset` in its log.
-pub fn await_stage(node: &Node, offset: usize, stage: &str) -> Result<()> {
+pub(crate) fn await_stage(node: &Node, offset: usize, stage: &str) -> Result<()> {
     let (deadline, text) =
         (Instant::now() + Duration::from_secs(4 * TIMEOUT), format!("upgrade to PostgreSQL {NEW}: {stage}"));
     while !node.log()[offset..].lines().any(|line| line.contains(&text) && !line.contains("check of an")) {
@@ -73,7 +73,7 @@ pub fn await_stage(node: &Node, offset: usize, stage: &str) -> Result<()> {
 
 /// Checks that all `nodes` run this `major` version, have every acknowledged row and a new one, and keep no files of an upgrade.
 /// Returns the primary.
-pub fn check(cluster: &Cluster, ledger: &Ledger, nodes: &[Node], major: u32) -> Result<Node> {
+pub(super) fn check(cluster: &Cluster, ledger: &Ledger, nodes: &[Node], major: u32) -> Result<Node> {
     let primary = cluster.wait_healthy()?;
     ledger.write(&primary)?;
     ensure!(ledger.missing(&primary)?.is_empty(), "{primary:?} lacks acknowledged rows");
@@ -90,7 +90,7 @@ pub fn check(cluster: &Cluster, ledger: &Ledger, nodes: &[Node], major: u32) -> 
 }
 
 /// Whether the table `ledger` shares its file with the old data directory, which then must not be able to start.
-pub fn is_linked(node: &Node) -> Result<bool> {
+pub(super) fn is_linked(node: &Node) -> Result<bool> {
     let path = node.sql("SELECT pg_relation_filepath('ledger')")?;
     let is_linked = node.sh(&format!("stat -c %h data/{path}"))? == "2";
     if is_linked {
@@ -105,14 +105,14 @@ pub fn is_linked(node: &Node) -> Result<bool> {
 }
 
 /// Gives `node` a directory from an earlier quarantine, which [`delete_old_directories`] expects to remain.
-pub fn add_earlier_quarantine(node: &Node) -> Result<()> {
+pub(crate) fn add_earlier_quarantine(node: &Node) -> Result<()> {
     let manifest = json!({"from": node.data(), "why": "it diverged from the leader's history at 0/3000000"});
     node.sh("mkdir data.aside-1; touch data.aside-1/PG_VERSION")?;
     Ok(std::fs::write(node.home().join("data.aside-1.json"), manifest.to_string())?)
 }
 
 /// Deletes the old directories on all members, and checks that exactly the paths that the upgrade has `printed` for `nodes` are gone.
-pub fn delete_old_directories(nodes: &[Node], printed: &str, options: &[&str]) -> Result<()> {
+pub(super) fn delete_old_directories(nodes: &[Node], printed: &str, options: &[&str]) -> Result<()> {
     let deleted =
         nodes[0].cli(&[&["upgrade-postgres", "--delete-old", "--force"], options].concat())?.checked()?;
     for node in nodes {

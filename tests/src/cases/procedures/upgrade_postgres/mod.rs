@@ -11,7 +11,7 @@ mod verification;
 use crate::cases::harness::{Case, Store};
 use fixture::run;
 
-pub const CASES: &[Case] = &[
+pub(crate) const CASES: &[Case] = &[
     Case::quick("major-upgrade", |cluster| run(cluster, under_load::briefly)),
     Case::full("major-upgrade-consul", |cluster| run(cluster, under_load::briefly)).on(Store::Consul),
     Case::full("major-upgrade-zookeeper", |cluster| run(cluster, under_load::briefly)).on(Store::ZooKeeper),

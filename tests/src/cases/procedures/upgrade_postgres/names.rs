@@ -76,7 +76,7 @@ fn back_up_and_restore(cluster: &Cluster, node: &Node) -> Result<()> {
     node.cli(&["restart", "--force", "--rolling", "--pending"])?.checked().map(drop)
 }
 
-pub fn unusual(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unusual(cluster: &Cluster) -> Result<()> {
     backups::provide_pgbackrest(cluster, crate::system::postgres::major()?)?;
     let (ledger, nodes) = start::<2>(cluster)?;
     for (number, name) in NAMES.into_iter().enumerate() {

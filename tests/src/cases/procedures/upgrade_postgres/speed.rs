@@ -33,7 +33,7 @@ fn received(node: &Node) -> Result<u64> {
         .parse()?)
 }
 
-pub fn compare(cluster: &Cluster, scale: u32, tables: u32) -> Result<()> {
+pub(super) fn compare(cluster: &Cluster, scale: u32, tables: u32) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "query_wait_timeout = 900")?;
     cluster.configure(section(&[&pooler]));
     cluster.parameters(json!({"max_locks_per_transaction": 256}));

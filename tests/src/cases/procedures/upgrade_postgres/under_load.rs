@@ -35,7 +35,7 @@ const CONTENTS: &str = "SELECT (SELECT sum(hashtext(x::text)) FROM mixed x), (SE
 const TRANSACTIONS: &str = "SELECT count(*) FROM pgbench_history";
 
 /// Two members, whose clients wait in PgBouncer, and in the proxy for longer than its `hold_timeout`.
-pub fn briefly(cluster: &Cluster) -> Result<()> {
+pub(super) fn briefly(cluster: &Cluster) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
     cluster.configure(section(&[&pooler]));
     cluster.configure(json!({"primacy": {"pgbouncer": {"drain_timeout": 30, "pause_timeout": 100}}}));
@@ -74,7 +74,7 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
 }
 
 /// Three members with a tablespace and extensions, and with managed backups.
-pub fn completely(cluster: &Cluster) -> Result<()> {
+pub(super) fn completely(cluster: &Cluster) -> Result<()> {
     provide_pgbackrest(cluster, NEW)?;
     let repository = Repository::directory(cluster)?;
     cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location}}}));
@@ -201,7 +201,7 @@ fn fail_over(cluster: &Cluster, ledger: &Ledger, nodes: &[Node]) -> Result<Node>
 }
 
 /// A standby that has not replayed the shutdown checkpoint is cloned, and so is a new member. No file names the new programs.
-pub fn with_delayed_standby(cluster: &Cluster) -> Result<()> {
+pub(crate) fn with_delayed_standby(cluster: &Cluster) -> Result<()> {
     let [_, _, c] = cluster.nodes();
     c.configure(json!({"tags": {"nofailover": true}, "postgresql": {"recovery_conf": {"recovery_min_apply_delay": "1h"}}}));
     let (ledger, nodes) = start::<2>(cluster)?;

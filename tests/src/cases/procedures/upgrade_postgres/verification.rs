@@ -23,7 +23,7 @@ fn while_stopped(cluster: &Cluster, node: &Node, script: &str) -> Result<()> {
 }
 
 /// A standby without checksums and one with a truncated file are cloned, unless commits need one of them.
-pub fn members_differ(cluster: &Cluster) -> Result<()> {
+pub(crate) fn members_differ(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<3>(cluster)?;
     let [a, b, c] = &nodes;
     a.sql(ORDERS)?;
@@ -70,7 +70,7 @@ pub fn members_differ(cluster: &Cluster) -> Result<()> {
 }
 
 /// A standby is lost after it has linked its files, and an operator then promotes its old server and moves the directory away.
-pub fn changed_after_linking(cluster: &Cluster) -> Result<()> {
+pub(crate) fn changed_after_linking(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<3>(cluster)?;
     let [a, b, c] = &nodes;
     a.sql(ORDERS)?;
@@ -96,7 +96,7 @@ pub fn changed_after_linking(cluster: &Cluster) -> Result<()> {
 }
 
 /// Configurations with which only the old version starts are refused while the primary keeps running.
-pub fn configuration(cluster: &Cluster) -> Result<()> {
+pub(super) fn configuration(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;
     let postmaster = a.processes()?.postmaster;
@@ -135,7 +135,7 @@ const OTHER_INSTALL_USER: &str = "CREATE ROLE helper SUPERUSER; SET SESSION AUTH
                                   ALTER ROLE postgres RENAME TO installer; CREATE ROLE postgres SUPERUSER LOGIN REPLICATION";
 
 /// A cluster with large WAL segments, another install user, an orphaned file, an open transaction and a changed collation.
-pub fn unusual_cluster(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unusual_cluster(cluster: &Cluster) -> Result<()> {
     let options =
         json!(["data-checksums", {"encoding": "UTF8"}, {"locale": "C.UTF-8"}, {"wal-segsize": "128"}]);
     cluster.configure(json!({"bootstrap": {"initdb": options}}));
@@ -177,7 +177,7 @@ pub fn unusual_cluster(cluster: &Cluster) -> Result<()> {
 }
 
 /// A logical slot that the upgrade has lost is not created again by a later leader.
-pub fn lost_slot(cluster: &Cluster) -> Result<()> {
+pub(crate) fn lost_slot(cluster: &Cluster) -> Result<()> {
     cluster.parameters(json!({ "wal_level": "logical" }));
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;

@@ -37,7 +37,7 @@ struct Findings {
 }
 
 /// Runs until the agent exits. A check that fails leaves its last result in place, as does a restart of the server.
-pub async fn run(ctx: Context) {
+pub(super) async fn run(ctx: Context) {
     let topic = ctx.status.unreplicated.writer();
     let mut found = Findings::default();
     loop {
