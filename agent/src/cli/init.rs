@@ -78,7 +78,6 @@ pub(super) async fn run(args: &InitArgs) -> Result<(), Failure> {
         shared.insert("site".to_owned(), json!(site));
         shared.insert("bootstrap".to_owned(), json!({"dcs": {"synchronous_cross_site": "prefer_remote"}}));
     }
-    let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
     let repository = args.access.section(args.from_backup.as_deref());
     let secrets = args.access.secrets()?;
@@ -90,8 +89,14 @@ pub(super) async fn run(args: &InitArgs) -> Result<(), Failure> {
     let source =
         Source::new(repository, secrets, args.to.clone(), args.timeline).with_backup(args.backup.clone());
     let backups = args.from_backup.is_some().then_some(source);
-    let installed =
-        init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
+    let cluster = NewCluster {
+        scope: args.scope.clone(),
+        locale: args.locale.clone(),
+        shared,
+        sizing,
+        backups: backups.as_ref(),
+    };
+    let installed = init::prepare(&Account::service()?, &args.member, cluster).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     if backups.is_some() {
         restore_files::warnings(&installed).lines().for_each(notify);
@@ -100,7 +105,7 @@ pub(super) async fn run(args: &InitArgs) -> Result<(), Failure> {
     let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;
     let invitation = Invitation {
         token,
-        needs_site: installed.settings.site().is_some(),
+        needs_site: installed.settings.site.is_some(),
         members: vec![installed.settings.rest.connect.clone()],
     };
     print(&match args.start.output {

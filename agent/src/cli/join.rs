@@ -46,12 +46,16 @@ pub(crate) struct JoinArgs {
 pub(super) async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let text = args.token_file.as_deref().map(read_secret).transpose()?.or_else(|| args.token.clone());
     let token = Token::parse(&text.map_or_else(ask_token, Ok)?)?;
-    let application =
-        Application { members: args.members.clone(), token, witness: args.witness, replace: args.replace };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
-    let installed =
-        join::prepare_in_site(&Account::service()?, &args.member, &application, sizing, args.site.as_deref())
-            .await?;
+    let application = Application {
+        members: args.members.clone(),
+        token,
+        witness: args.witness,
+        replace: args.replace,
+        sizing,
+        site: args.site.clone(),
+    };
+    let installed = join::prepare(&Account::service()?, &args.member, &application).await?;
     installed.finish()?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     if args.start.output == Format::Json {

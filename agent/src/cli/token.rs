@@ -48,7 +48,7 @@ pub(super) async fn run(args: &TokenArgs) -> Result<(), Failure> {
     let invitation = Invitation {
         token: Token::issue(&authority, generation, Timestamp::now(), args.ttl)?,
         members,
-        needs_site: settings.site().is_some(),
+        needs_site: settings.site.is_some(),
     };
     print(&if args.output == Format::Json { format!("{:#}", invitation.json()) } else { invitation.text() })
 }

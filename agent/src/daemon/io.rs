@@ -180,7 +180,7 @@ impl AgentIo {
         let mut pgbouncers = self.status.pgbouncer.reports.subscribe();
         loop {
             let has_changed = tokio::select! {
-                _ = tick(OPERATION_PUBLISH_INTERVAL) => self.status.work.get().activity.is_some(),
+                _ = tick(OPERATION_PUBLISH_INTERVAL) => self.status.activity.get().is_some(),
                 Ok(()) = pgbouncers.changed() => true,
             };
             if has_changed && let Some(node) = self.status.node() {
@@ -218,8 +218,8 @@ impl AgentIo {
     fn site_note(&self) -> Option<(String, serde_json::Value)> {
         let settings = self.settings.get();
         let name = sites::note_name(settings.name.as_str());
-        let is_due = settings.site().is_some() || self.directory.get().notes.contains_key(&name);
-        is_due.then(|| (name, sites::note(settings.site())))
+        let is_due = settings.site.is_some() || self.directory.get().notes.contains_key(&name);
+        is_due.then(|| (name, sites::note(settings.site.as_deref())))
     }
 
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
@@ -380,7 +380,7 @@ impl ExternalIo for AgentIo {
             let (command, sender, options) = receive(&self.commands).await;
             let caller = Caller { sender, options };
             // The clone is waiting for space, and needs only the new options.
-            if caller.options.is_some() && self.status.work.get().space_wait.is_some() {
+            if caller.options.is_some() && self.status.space_wait.get().is_some() {
                 self.answer(caller, Reply::Reinitializes);
                 continue;
             }

@@ -25,7 +25,7 @@ impl NodeSite {
     /// Returns `None` unless `file` asks for the node's site, and has none of its own.
     pub(super) fn wanted_by(file: &Loaded, source: &Source) -> Option<NodeSite> {
         let label =
-            file.document["kubernetes"]["site_label"].as_str().filter(|_| file.settings.site().is_none())?;
+            file.document["kubernetes"]["site_label"].as_str().filter(|_| file.settings.site.is_none())?;
         Some(NodeSite { settings: file.settings.clone(), label: label.to_owned(), source: source.clone() })
     }
 

@@ -146,6 +146,8 @@ async fn run_member(
         settings: live.clone(),
         source: source.clone(),
         store: client.clone(),
+        postgres: Some(instance.postgres()),
+        runtime: tokio::runtime::Handle::current(),
         rotator: Rotator::new(live.clone(), source.clone(), Some((instance.postgres(), status.clone()))),
     };
     let gate =

@@ -70,7 +70,7 @@ fn reload(source: &Source, running: &Settings, tls: &watch::Sender<Option<Server
     telemetry::reconfigure(&new.log);
     telemetry::standing::resolve("configuration");
     tracing::info!("reloaded the configuration");
-    let is_same_member = new.witness && new.name == running.name && new.site() == running.site();
+    let is_same_member = new.witness && new.name == running.name && new.site == running.site;
     if !is_same_member || new.store != running.store || new.rest.listen != running.rest.listen {
         tracing::warn!(
             "changes of name, site, etcd3, primacy and restapi.listen need a restart of the agent"

@@ -94,13 +94,8 @@ pub enum Obstacle<'a> {
     Replaying(&'a str),
 }
 
-/// Chooses the next step.
-pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
-    next_in_site(cluster, None)
-}
-
-/// Like [`next`], for a primary in the site `home`. The primary stays in that site if it can.
-pub fn next_in_site<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Step<'a> {
+/// Chooses the next step for a primary in the site `home`. The primary stays in that site if it can.
+pub fn next<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Step<'a> {
     if cluster.on_hold {
         return Step::Wait(Obstacle::OnHold);
     }
@@ -196,13 +191,13 @@ mod tests {
 
     #[test]
     fn standbys_go_first_and_the_best_one_takes_over() {
-        assert_eq!(next(&cluster(due("a"), &[due("b"), due("c")])), Step::Restart("b"));
-        assert_eq!(next(&cluster(due("a"), &[done("b"), due("c")])), Step::Restart("c"));
+        assert_eq!(next(&cluster(due("a"), &[due("b"), due("c")]), None), Step::Restart("b"));
+        assert_eq!(next(&cluster(due("a"), &[done("b"), due("c")]), None), Step::Restart("c"));
         assert_eq!(
-            next(&cluster(due("a"), &[done("b"), Member { priority: 2, ..done("c") }])),
+            next(&cluster(due("a"), &[done("b"), Member { priority: 2, ..done("c") }]), None),
             Step::Switchover("c")
         );
-        assert_eq!(next(&cluster(done("c"), &[done("a"), done("b")])), Step::Done);
+        assert_eq!(next(&cluster(done("c"), &[done("a"), done("b")]), None), Step::Done);
     }
 
     #[test]
@@ -212,12 +207,9 @@ mod tests {
         let sites = crate::policy::sites::Sites::new(CrossSite::PreferRemote, members.into());
         let home = Home::of(&sites, &"a".into());
         let unlisted = |name| Member { listed: false, ..done(name) };
+        assert_eq!(next(&cluster(due("a"), &[unlisted("b"), done("c")]), home), Step::Switchover("b"));
         assert_eq!(
-            next_in_site(&cluster(due("a"), &[unlisted("b"), done("c")]), home),
-            Step::Switchover("b")
-        );
-        assert_eq!(
-            next_in_site(&cluster(due("a"), &[done("b"), unlisted("c")]), home),
+            next(&cluster(due("a"), &[done("b"), unlisted("c")]), home),
             Step::Wait(Obstacle::NotListed("c"))
         );
     }
@@ -225,10 +217,10 @@ mod tests {
     #[test]
     fn the_primary_restarts_in_place_if_no_switchover_helps() {
         let nofailover = Member { priority: 0, may_acknowledge: false, listed: false, ..done("b") };
-        assert_eq!(next(&cluster(due("a"), &[])), Step::Restart("a"));
-        assert_eq!(next(&cluster(due("a"), &[nofailover])), Step::Restart("a"));
+        assert_eq!(next(&cluster(due("a"), &[]), None), Step::Restart("a"));
+        assert_eq!(next(&cluster(due("a"), &[nofailover]), None), Step::Restart("a"));
         assert_eq!(
-            next(&Cluster { switchover_helps: false, ..cluster(due("a"), &[done("b")]) }),
+            next(&Cluster { switchover_helps: false, ..cluster(due("a"), &[done("b")]) }, None),
             Step::Restart("a")
         );
     }
@@ -236,39 +228,45 @@ mod tests {
     #[test]
     fn a_limit_is_raised_on_standbys_first_and_lowered_on_the_primary_first() {
         let lowers = |name| Member { lowers_limit: true, ..due(name) };
-        assert_eq!(next(&cluster(lowers("a"), &[lowers("b")])), Step::Restart("a"));
+        assert_eq!(next(&cluster(lowers("a"), &[lowers("b")]), None), Step::Restart("a"));
         assert_eq!(
-            next(&cluster(lowers("a"), &[Member { raises: true, ..lowers("b") }])),
+            next(&cluster(lowers("a"), &[Member { raises: true, ..lowers("b") }]), None),
             Step::Restart("b")
         );
         let behind = [Member { knows_limits: false, ..lowers("b") }];
-        assert_eq!(next(&cluster(done("a"), &behind)), Step::Wait(Obstacle::Replaying("b")));
-        assert_eq!(next(&cluster(done("a"), &[lowers("b")])), Step::Restart("b"));
+        assert_eq!(next(&cluster(done("a"), &behind), None), Step::Wait(Obstacle::Replaying("b")));
+        assert_eq!(next(&cluster(done("a"), &[lowers("b")]), None), Step::Restart("b"));
     }
 
     #[test]
     fn waits_until_the_previous_member_can_stand_in() {
         let down = [Member { available: false, ..done("b") }, due("c")];
-        assert_eq!(next(&cluster(due("a"), &down)), Step::Wait(Obstacle::Unavailable("b")));
+        assert_eq!(next(&cluster(due("a"), &down), None), Step::Wait(Obstacle::Unavailable("b")));
         let unlisted = [Member { listed: false, ..done("b") }, due("c")];
         for mode in [Mode::Quorum, Mode::Asynchronous, Mode::Fixed(2)] {
             assert_eq!(
-                next(&Cluster { mode, ..cluster(due("a"), &unlisted) }),
+                next(&Cluster { mode, ..cluster(due("a"), &unlisted) }, None),
                 Step::Wait(Obstacle::NotListed("b"))
             );
         }
         let spare = [due("b"), Member { listed: false, ..due("c") }];
-        assert_eq!(next(&Cluster { mode: Mode::Fixed(1), ..cluster(due("a"), &spare) }), Step::Restart("c"));
+        assert_eq!(
+            next(&Cluster { mode: Mode::Fixed(1), ..cluster(due("a"), &spare) }, None),
+            Step::Restart("c")
+        );
     }
 
     #[test]
     fn stops_after_a_useless_restart_and_in_maintenance_mode() {
         let useless = [due("b"), Member { attempted: true, ..due("c") }];
-        assert_eq!(next(&cluster(due("a"), &useless)), Step::Stuck("c"));
-        assert_eq!(next(&cluster(Member { attempted: true, ..due("a") }, &[])), Step::Stuck("a"));
-        assert_eq!(next(&Cluster { on_hold: true, ..cluster(due("a"), &[]) }), Step::Wait(Obstacle::OnHold));
+        assert_eq!(next(&cluster(due("a"), &useless), None), Step::Stuck("c"));
+        assert_eq!(next(&cluster(Member { attempted: true, ..due("a") }, &[]), None), Step::Stuck("a"));
         assert_eq!(
-            next(&Cluster { primary: None, ..cluster(due("a"), &[]) }),
+            next(&Cluster { on_hold: true, ..cluster(due("a"), &[]) }, None),
+            Step::Wait(Obstacle::OnHold)
+        );
+        assert_eq!(
+            next(&Cluster { primary: None, ..cluster(due("a"), &[]) }, None),
             Step::Wait(Obstacle::NoPrimary)
         );
     }

@@ -234,30 +234,35 @@ pub fn config_path(postgres: &Postgres) -> PathBuf {
     postgres.run_dir().join(CONFIG_FILE)
 }
 
-/// Checks the section, and enables archiving if it is present. The user's own commands stay in effect.
+/// Reads the section, and enables archiving if it is present. The user's own commands stay in effect.
 pub(super) fn apply(
     document: &Value,
     scope: &str,
     (postgres, methods): (&mut Postgres, &mut Methods),
     warnings: &mut Vec<String>,
     errors: &mut Errors,
-) {
+) -> Option<Backup> {
     methods.bootstrap = methods.bootstrap.take().or_else(|| bootstrap_method(document, postgres, errors));
     let backup = match Backup::parse(&document["bootstrap"]["dcs"]["primacy"]["backup"], scope) {
-        Ok(Some(backup)) => backup,
-        Ok(None) => return,
-        Err(lines) => return lines.iter().for_each(|line| errors.push(format!("{KEY}.{line}"))),
+        Ok(backup) => backup?,
+        Err(lines) => {
+            for line in lines {
+                errors.push(format!("{KEY}.{line}"));
+            }
+            return None;
+        }
     };
     let is_set = |name: &&str| postgres.parameters.get(*name).is_some_and(|value| !value.is_empty());
     if let Some(name) = ["archive_command", "archive_library"].into_iter().find(is_set) {
-        return warnings
-            .push(format!("{KEY}: managed backups need their own archive_command; remove {name}"));
+        warnings.push(format!("{KEY}: managed backups need their own archive_command; remove {name}"));
+        return Some(backup);
     }
     let program = command(&config_path(postgres), &backup.stanza).replace('%', "%%");
     postgres.parameters.insert("archive_mode".to_owned(), "on".to_owned());
     postgres.parameters.insert("archive_command".to_owned(), format!("{program} archive-push %p"));
     postgres.parameters.entry("archive_timeout".to_owned()).or_insert_with(|| "60".to_owned());
     postgres.restore_command.get_or_insert_with(|| format!("{program} archive-get %f %p"));
+    Some(backup)
 }
 
 /// The path of this executable, as a word of a command. Linux adds a suffix to it after a package upgrade.

@@ -277,7 +277,7 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
         ];
         assert_eq!(read("", &variables).expect("all required keys").prefix, "/service/x/");
         let with_site = [&variables[..], &[("PATRONI_SITE", "west")]].concat();
-        assert_eq!(read("site: east", &with_site).expect("all required keys").site(), Some("west"));
+        assert_eq!(read("site: east", &with_site).expect("all required keys").site.as_deref(), Some("west"));
     }
 
     #[test]

@@ -25,14 +25,6 @@ pub struct Methods {
     pub stall_timeout: Duration,
     /// The keys below `postgresql`, in which a replica method has its section.
     sections: Section,
-    /// `primacy.forward_postgres_log`. It is stored here because the other structs of the settings are exhaustive.
-    pub(super) forwards_log: bool,
-    /// `primacy.suspend_timeout`, for the same reason.
-    pub(super) suspend_timeout: Option<primacy_core::Span>,
-    /// `primacy.pooler_key_file`, for the same reason.
-    pub(super) pooler_key_file: Option<std::path::PathBuf>,
-    /// `site`, for the same reason.
-    pub(super) site: Option<String>,
 }
 
 /// A named command, and the keys of its section.
@@ -261,16 +253,7 @@ pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
             STALL_TIMEOUT
         }),
     };
-    let mut methods = Methods {
-        bootstrap,
-        replica: Vec::new(),
-        stall_timeout,
-        sections,
-        forwards_log: false,
-        pooler_key_file: None,
-        site: None,
-        suspend_timeout: None,
-    };
+    let mut methods = Methods { bootstrap, replica: Vec::new(), stall_timeout, sections };
     methods.replica = methods.named(&names.unwrap_or_default());
     methods
 }

@@ -23,7 +23,7 @@ impl Settings {
                  stream; `synchronous_mode_strict: false` lets the primary commit alone",
             );
         }
-        if self.site().is_some() && is_absent("synchronous_cross_site") {
+        if self.site.is_some() && is_absent("synchronous_cross_site") {
             defaults.push(
                 "synchronous_cross_site is not set, so commits wait for a standby in another site (prefer_remote); \
                  `synchronous_cross_site: any` ignores the sites",

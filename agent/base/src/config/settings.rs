@@ -43,6 +43,10 @@ pub struct Settings {
     pub scope: String,
     /// This member's name.
     pub name: Name,
+    /// The zone or data center in which this host runs.
+    pub site: Option<String>,
+    /// The value of `synchronous_cross_site`.
+    pub cross_site: CrossSite,
     /// The prefix of the cluster's keys in the store: `/NAMESPACE/SCOPE/`.
     pub prefix: String,
     /// How to connect to the store.
@@ -70,6 +74,18 @@ pub struct Settings {
     pub retry_timeout: Option<Span>,
     /// A crashed synchronous primary fails over if that is faster than its recovery.
     pub crash_failover: bool,
+    /// How long a primary whose lease ends is suspended before it is killed; `None` if it is killed at once.
+    pub suspend_timeout: Option<Span>,
+    /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
+    pub stale_route_timeout: Span,
+    /// The bytes per second at which a candidate routinely loads the primary's pages; `None` without `primacy.warm_standbys`.
+    pub warming_rate: Option<u64>,
+    /// The repository and the schedule of managed backups; `None` without `primacy.backup`.
+    pub backup: Option<Backup>,
+    /// The file with the keys of the proxies' poolers, besides those that the cluster CA provides.
+    pub pooler_key_file: Option<PathBuf>,
+    /// Whether the agent copies PostgreSQL's log to its standard output.
+    pub forwards_postgres_log: bool,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -117,44 +133,6 @@ pub struct Bootstrap {
 }
 
 impl Settings {
-    /// Whether the agent copies PostgreSQL's log to its standard output.
-    pub fn forwards_postgres_log(&self) -> bool {
-        self.methods.forwards_log
-    }
-
-    /// The file with the keys of the proxies' poolers, besides those that the cluster CA provides.
-    pub fn pooler_key_file(&self) -> Option<&std::path::Path> {
-        self.methods.pooler_key_file.as_deref()
-    }
-
-    /// The zone or data center in which this host runs.
-    pub fn site(&self) -> Option<&str> {
-        self.methods.site.as_deref()
-    }
-
-    /// The value of `synchronous_cross_site`.
-    pub fn cross_site(&self) -> CrossSite {
-        sites::cross_site(
-            self.dynamic.get("synchronous_cross_site").unwrap_or(&Value::Null),
-            &mut Errors::default(),
-        )
-    }
-
-    /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
-    pub fn stale_route_timeout(&self) -> Span {
-        stale_route_timeout(self.dynamic.get("primacy").unwrap_or(&Value::Null), &mut Errors::default())
-    }
-
-    /// The bytes per second at which a candidate routinely loads the primary's pages; `None` without `primacy.warm_standbys`.
-    pub fn warming_rate(&self) -> Option<u64> {
-        warming_rate(self.dynamic.get("primacy")?, &mut Errors::default())
-    }
-
-    /// The repository and the schedule of managed backups; `None` without `primacy.backup`.
-    pub fn backup(&self) -> Option<Backup> {
-        Backup::parse(self.dynamic.get("primacy")?.get("backup")?, &self.scope).ok()?
-    }
-
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
         Options {
@@ -167,7 +145,7 @@ impl Settings {
             // The leader's keys expire after `ttl`, and only then are routes empty.
             cut_off_timeout: Some(self.core.ttl + primacy_core::Span::secs(20)),
             crash_failover: self.crash_failover,
-            suspend_timeout: self.methods.suspend_timeout,
+            suspend_timeout: self.suspend_timeout,
             retry_timeout: self.retry_timeout,
             bootstrap_from_backup: self.methods.bootstrap.is_some(),
             clone_without_leader: self.methods.replica.iter().any(Method::needs_no_leader),
@@ -265,7 +243,7 @@ impl Settings {
             })?;
         settings.rest.complete(&document, alternative);
         settings.unknown = unknown;
-        settings.methods.site = site;
+        settings.site = site;
         settings.proxy.require_source(&document, &settings.postgres.connect);
         settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());
@@ -309,13 +287,14 @@ fn build(
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     postgres.commit_library = file.primacy.commit_library();
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
-    methods.forwards_log = super::tags::is_true(&document["primacy"]["forward_postgres_log"]);
-    methods.pooler_key_file = document["primacy"]["pooler_key_file"].as_str().map(Into::into);
-    backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
+    let backup = backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
-    check_dynamic_keys(&document["bootstrap"]["dcs"], &mut errors);
-    methods.suspend_timeout = core_config::suspend_timeout(document, &mut errors);
+    let dynamic = &document["bootstrap"]["dcs"];
+    let stale_route_timeout = stale_route_timeout(&dynamic["primacy"], &mut errors);
+    let warming_rate = warming_rate(&dynamic["primacy"], &mut errors);
+    let cross_site = sites::cross_site(&dynamic["synchronous_cross_site"], &mut errors);
+    let suspend_timeout = core_config::suspend_timeout(document, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -328,6 +307,8 @@ fn build(
         prefix,
         scope,
         name: name.as_str().into(),
+        site: None,
+        cross_site,
         store,
         rest,
         witness: file.primacy.witness == Some(true),
@@ -340,6 +321,12 @@ fn build(
         core,
         retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
         crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
+        suspend_timeout,
+        stale_route_timeout,
+        warming_rate,
+        backup,
+        pooler_key_file: document["primacy"]["pooler_key_file"].as_str().map(Into::into),
+        forwards_postgres_log: super::tags::is_true(&document["primacy"]["forward_postgres_log"]),
         loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
@@ -358,13 +345,6 @@ fn build(
         ignored: [ignored, notes.ignored].concat(),
         warnings: [warnings, notes.warnings, super::tags::problems(&document["tags"])].concat(),
     })
-}
-
-/// Checks the keys of the dynamic configuration that are read where they are used.
-fn check_dynamic_keys(dynamic: &Value, errors: &mut Errors) {
-    stale_route_timeout(&dynamic["primacy"], errors);
-    warming_rate(&dynamic["primacy"], errors);
-    sites::cross_site(&dynamic["synchronous_cross_site"], errors);
 }
 
 fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {

@@ -84,7 +84,7 @@ impl Source {
             let read = Settings::read_for(text, dynamic, variables.into_iter(), self.command.as_ref());
             read.map(|(mut settings, document)| {
                 super::STORE.set(settings.store.name());
-                settings.methods.site = settings.methods.site.or_else(|| self.default_site.get().cloned());
+                settings.site = settings.site.or_else(|| self.default_site.get().cloned());
                 (settings, document)
             })
         };

@@ -864,7 +864,7 @@ fn keys_that_decide_the_data_are_found_in_each_source() {
 fn warming_is_off_by_default_and_needs_a_positive_rate() {
     let rate = |keys: &str| {
         let dynamic = read::<Section>(&format!("primacy: {{{keys}}}")).expect("a section");
-        Settings::read(GOOD, Some(&dynamic), std::iter::empty()).ok().map(|(it, _)| it.warming_rate())
+        Settings::read(GOOD, Some(&dynamic), std::iter::empty()).ok().map(|(it, _)| it.warming_rate)
     };
     assert_eq!(rate("warm_rate_mb: 5"), Some(None));
     assert_eq!(rate("warm_standbys: on"), Some(Some(32 << 20)));
@@ -878,7 +878,7 @@ fn stale_route_timeout_is_a_duration() {
         let dynamic =
             read::<Section>(&format!("primacy: {{stale_route_timeout: {value}}}")).expect("a section");
         Settings::read(GOOD, Some(&dynamic), std::iter::empty())
-            .map(|(settings, _)| settings.stale_route_timeout())
+            .map(|(settings, _)| settings.stale_route_timeout)
     };
     for (value, seconds) in [("null", 10), ("0", 0), ("45", 45), ("2min", 120)] {
         assert_eq!(timeout(value).expect(value), primacy_core::Span::secs(seconds));

@@ -24,7 +24,7 @@ pub mod wait_reason;
 pub mod warming;
 
 pub use member::MemberStatus;
-pub use topic::{FieldWriter, Shared, Topic, Writer};
+pub use topic::{Shared, Topic, Writer};
 
 use crate::config::STORE;
 use crate::status::archive::ArchiveStatus;
@@ -69,8 +69,6 @@ pub struct StatusHandle {
     pub warming: warming::Warming,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
-    /// The topics that have no field in an [`Overview`].
-    pub extra: Arc<ExtraTopics>,
     topics: Arc<Topics>,
     commands: mpsc::UnboundedSender<Request>,
     messages: mpsc::UnboundedSender<Input>,
@@ -105,8 +103,18 @@ topics! {
     node: Option<Arc<Node>>,
     /// Event loop: when the node handled that input.
     last_input: Time,
-    /// One owner for each field: the present operation, and what keeps PostgreSQL from working.
-    work: Work,
+    /// Operation reporter: the operation in progress, as a value of Patroni's `state` field.
+    activity: Option<&'static str>,
+    /// Clone request: while a clone waits for disk space, the shortage and the operator's choices.
+    space_wait: Option<String>,
+    /// Monitor: the error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
+    start_error: Option<String>,
+    /// Follower: why this member gets no data from the upstream of its standby cluster.
+    remote_problem: Option<String>,
+    /// Follower: the result of the last comparison with the WAL of the standby leader or of its upstream.
+    source_verdict: Option<Verdict>,
+    /// Replica creator: a replica method has restored the data directory, and the standby has not streamed yet.
+    is_fresh_backup: bool,
     /// Slot manager: the condition of the permanent logical slots. That of a slot without an entry is not known yet.
     logical_slots: BTreeMap<String, SlotHealth>,
     /// Monitor: the details from the last probe of PostgreSQL.
@@ -149,21 +157,16 @@ topics! {
     etcd: Option<etcd::EtcdReport>,
     /// Startup: `watchdog.mode` is `required`, but the device cannot be used.
     watchdog_failed: bool,
-}
-
-/// Further topics. New ones belong here, because [`Topics`] and [`Overview`] are exhaustive.
-#[derive(Default)]
-pub struct ExtraTopics {
     /// Replica creator: why the data directory could not be cloned from the upstream of a standby cluster.
-    pub remote_clone_error: Topic<Option<String>>,
+    remote_clone_error: Option<String>,
     /// Check of kept WAL: a data directory that has diverged from the leader, with the result of the comparison.
-    pub diverged: Topic<Option<(DataDirId, Verdict)>>,
+    diverged: Option<(DataDirId, Verdict)>,
     /// Check of replay: why this standby cannot replay the leader's WAL, and the operator's choices.
-    pub replay_conflict: Topic<Option<String>>,
+    replay_conflict: Option<String>,
     /// Coverage watch: the extent to which commits reach the archive, while PostgreSQL reports it.
-    pub archive_coverage: Topic<Option<primacy_postgres::archive::Coverage>>,
+    archive_coverage: Option<primacy_postgres::archive::Coverage>,
     /// Backup thread: the state of managed backups, if they are set up.
-    pub backup: Topic<Option<backup::Report>>,
+    backup: Option<backup::Report>,
 }
 
 impl Topics {
@@ -184,8 +187,8 @@ impl Topics {
 
     /// The node, unless an operation is changing PostgreSQL.
     pub fn idle_node(&self) -> Option<Arc<Node>> {
-        let Overview { node, work, .. } = self.overview();
-        node.filter(|_| work.activity.is_none())
+        let Overview { node, activity, .. } = self.overview();
+        if activity.is_none() { node } else { None }
     }
 
     /// All topics, as they were between two consecutive inputs of the node.
@@ -198,24 +201,6 @@ impl Topics {
             }
         }
     }
-}
-
-/// The findings of the operations on PostgreSQL, and of the work between them. The comment of each field begins with its
-/// [owner](Topic::field_writer).
-#[derive(Clone, Default)]
-pub struct Work {
-    /// Operation reporter: the operation in progress, as a value of Patroni's `state` field.
-    pub activity: Option<&'static str>,
-    /// Clone request: while a clone waits for disk space, the shortage and the operator's choices.
-    pub space_wait: Option<String>,
-    /// Monitor: the error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
-    pub start_error: Option<String>,
-    /// Follower: why this member gets no data from the upstream of its standby cluster.
-    pub remote_problem: Option<String>,
-    /// Follower: the result of the last comparison with the WAL of the standby leader or of its upstream.
-    pub source_verdict: Option<Verdict>,
-    /// Replica creator: a replica method has restored the data directory, and the standby has not streamed yet.
-    pub is_fresh_backup: bool,
 }
 
 /// What only the primary has.
@@ -288,13 +273,13 @@ impl Overview {
 
     /// Set while this member may have commits that the leader lacks: the finding and the operator's choices.
     pub(crate) fn unique_commits(&self) -> Option<&String> {
-        self.kept_wal.commits.as_ref()
+        self.kept_wal.commits.as_ref().or(self.replay_conflict.as_ref())
     }
 
     /// Why the running standby must not serve clients: its data is not known to be a state that the primary has had.
     pub fn unfit_standby(&self) -> Option<&String> {
         let node = self.node.as_deref().filter(|node| node.instance().is_running())?;
-        if node.is_reverted() { self.work.start_error.as_ref() } else { self.unique_commits() }
+        if node.is_reverted() { self.start_error.as_ref() } else { self.unique_commits() }
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.
@@ -310,8 +295,7 @@ impl Overview {
 
     /// Why PostgreSQL does not start; `None` while it runs, also if an operator has started it.
     pub fn failed_start(&self) -> Option<&String> {
-        self.work
-            .start_error
+        self.start_error
             .as_ref()
             .filter(|_| !self.node.as_deref().is_some_and(|node| node.instance().is_running()))
     }
@@ -319,13 +303,27 @@ impl Overview {
     /// The local reason for which this member cannot proceed, if there is one.
     pub fn local_wait(&self) -> Option<String> {
         let start = || Some(format!("{START_FAILS}{}", self.failed_start()?));
-        let remote = || Some(format!("{UPSTREAM_FAILS}{}", self.work.remote_problem.as_ref()?));
-        self.work
-            .space_wait
-            .clone()
-            .or_else(|| self.disk_limit.problem(&self.disk))
-            .or_else(remote)
-            .or_else(start)
+        let remote = || Some(format!("{UPSTREAM_FAILS}{}", self.upstream_problem()?));
+        self.space_wait.clone().or_else(|| self.disk_limit.problem(&self.disk)).or_else(remote).or_else(start)
+    }
+
+    /// Why this member gets no data from the upstream of its standby cluster, or cannot clone it.
+    fn upstream_problem(&self) -> Option<&String> {
+        let has_data = self.node.as_deref().is_some_and(|node| node.instance().data().is_some());
+        if has_data || self.remote_problem.is_some() {
+            self.remote_problem.as_ref()
+        } else {
+            self.remote_clone_error.as_ref()
+        }
+    }
+
+    /// How the present data directory compares with the WAL of its source.
+    pub fn verdict(&self) -> Option<Verdict> {
+        let present = self.node.as_deref().map(|node| node.persistent_state().copy);
+        match self.diverged {
+            Some((data_dir, verdict)) if Some(data_dir) == present => Some(verdict),
+            Some(_) | None => self.source_verdict,
+        }
     }
 
     /// Whether the cluster is in maintenance mode.
@@ -406,34 +404,12 @@ impl StatusHandle {
             proxies: proxies::Proxies::default(),
             warming: warming::Warming::default(),
             notes: Shared::default(),
-            extra: Arc::default(),
             topics: Arc::default(),
             commands,
             messages,
             inbox: Arc::new(Mutex::new(inbox)),
         };
         (handle, receiver)
-    }
-
-    /// Like [`Topics::overview`], but the fields also have the findings of the [extra topics](ExtraTopics).
-    pub fn overview(&self) -> Overview {
-        let mut overview = self.topics.overview();
-        let Overview { node, work, kept_wal, .. } = &mut overview;
-        let extra = &self.extra;
-        if kept_wal.commits.is_none() {
-            kept_wal.commits.clone_from(&extra.replay_conflict.get());
-        }
-        if work.remote_problem.is_none()
-            && node.as_deref().is_none_or(|node| node.instance().data().is_none())
-        {
-            work.remote_problem.clone_from(&extra.remote_clone_error.get());
-        }
-        if let Some((data_dir, verdict)) = *extra.diverged.get()
-            && node.as_deref().is_some_and(|node| node.persistent_state().copy == data_dir)
-        {
-            work.source_verdict = Some(verdict);
-        }
-        overview
     }
 
     /// Publishes `value` in the store, under `key` below `primacy/`.
@@ -493,16 +469,16 @@ mod tests {
         let node = Node::new(Arc::new(config), Incarnation(1), Default::default());
         let own = node.persistent_state().copy;
         status.node.writer().set(Some(Arc::new(node)));
-        status.extra.replay_conflict.writer().set(Some("conflict".to_owned()));
-        status.extra.remote_clone_error.writer().set(Some("refused".to_owned()));
+        status.replay_conflict.writer().set(Some("conflict".to_owned()));
+        status.remote_clone_error.writer().set(Some("refused".to_owned()));
         assert_eq!(status.overview().needs_operator().as_deref(), Some("conflict"));
         assert_eq!(status.overview().local_wait(), Some(format!("{UPSTREAM_FAILS}refused")));
 
-        status.work.field_writer(|it| &mut it.source_verdict).set(Some(Verdict::Behind));
-        let diverged = status.extra.diverged.writer();
+        status.source_verdict.writer().set(Some(Verdict::Behind));
+        let diverged = status.diverged.writer();
         for (data_dir, expected) in [(own, Verdict::Unverified), (DataDirId(own.0 + 1), Verdict::Behind)] {
             diverged.set(Some((data_dir, Verdict::Unverified)));
-            assert_eq!(status.overview().work.source_verdict, Some(expected));
+            assert_eq!(status.overview().verdict(), Some(expected));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Values that are shared between threads without making a reader wait.
 
-use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A value that is replaced as a whole. Readers and a writer exclude each other only while they copy a pointer, so the
@@ -44,12 +44,11 @@ impl<T: Clone> Shared<T> {
     }
 }
 
-/// A [`Shared`] value that everybody can read. Only one component can write it, or each of its fields.
+/// A [`Shared`] value that everybody can read. Only one component can write it.
 #[derive(Default)]
 pub struct Topic<T> {
     value: Shared<T>,
-    /// The bytes of `T` that have an owner.
-    owned: Mutex<Vec<Range<usize>>>,
+    has_owner: AtomicBool,
 }
 
 impl<T: Clone> Topic<T> {
@@ -61,31 +60,12 @@ impl<T: Clone> Topic<T> {
     /// Makes the caller the owner, and returns the only handle that can write. A component calls this when it starts.
     ///
     /// # Panics
-    /// If the topic or one of its fields has had an owner.
+    /// If the topic has had an owner.
     #[track_caller]
     pub fn writer(&self) -> Writer<T> {
-        self.reserve(0..usize::MAX);
+        let had_owner = self.has_owner.swap(true, Ordering::Relaxed);
+        assert!(!had_owner, "a topic has only one owner");
         Writer(self.value.clone())
-    }
-
-    /// Like [`writer`](Self::writer), for the one field that `select` returns.
-    ///
-    /// # Panics
-    /// If the topic or that field has had an owner.
-    #[track_caller]
-    pub fn field_writer<F>(&self, select: fn(&mut T) -> &mut F) -> FieldWriter<T, F> {
-        let mut sample = T::clone(&self.get());
-        let offset = std::ptr::from_mut(select(&mut sample)).addr() - (&raw const sample).addr();
-        self.reserve(offset..offset + size_of::<F>());
-        FieldWriter { value: self.value.clone(), select }
-    }
-
-    #[track_caller]
-    fn reserve(&self, bytes: Range<usize>) {
-        let mut owned = lock(&self.owned);
-        let overlaps = owned.iter().any(|other| other.start < bytes.end && bytes.start < other.end);
-        assert!(!overlaps, "a topic has only one owner");
-        owned.push(bytes);
     }
 }
 
@@ -110,19 +90,6 @@ impl<T: Clone> Writer<T> {
     }
 }
 
-/// The right to write one field of a [`Topic`]. It cannot be cloned.
-pub struct FieldWriter<T, F> {
-    value: Shared<T>,
-    select: fn(&mut T) -> &mut F,
-}
-
-impl<T: Clone, F> FieldWriter<T, F> {
-    /// Replaces the field, and returns its previous value.
-    pub fn set(&self, field: F) -> F {
-        self.value.update(|value| std::mem::replace((self.select)(value), field))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,16 +100,5 @@ mod tests {
         let topic = Topic::<u8>::default();
         drop(topic.writer());
         topic.writer();
-    }
-
-    #[test]
-    fn each_field_has_one_owner() {
-        let topic = Topic::<(u8, Option<String>)>::default();
-        let number = topic.field_writer(|it| &mut it.0);
-        let text = topic.field_writer(|it| &mut it.1);
-        assert_eq!((number.set(1), text.set(Some("a".to_owned())), number.set(2)), (0, None, 1));
-        assert_eq!(*topic.get(), (2, Some("a".to_owned())));
-        assert!(std::panic::catch_unwind(|| drop(topic.field_writer(|it| &mut it.1))).is_err());
-        assert!(std::panic::catch_unwind(|| drop(topic.writer())).is_err());
     }
 }

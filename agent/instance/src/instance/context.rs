@@ -2,7 +2,7 @@
 
 use crate::config::live::LiveSettings;
 use crate::config::{STORE, Settings};
-use crate::status::{CloneOptions, FieldWriter, Shared, StatusHandle, Topic, Work};
+use crate::status::{CloneOptions, Shared, StatusHandle, Topic, Writer};
 use crate::store::directory::Directory;
 use primacy_core::instance::{Failure, PersistentState};
 use primacy_core::policy::reclone_space::Consent;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct CloneRequest {
     options: Shared<CloneOptions>,
-    space_wait: Arc<FieldWriter<Work, Option<String>>>,
+    space_wait: Arc<Writer<Option<String>>>,
 }
 
 impl Default for CloneRequest {
@@ -28,11 +28,8 @@ impl Default for CloneRequest {
 }
 
 impl CloneRequest {
-    pub(super) fn new(work: &Topic<Work>) -> CloneRequest {
-        CloneRequest {
-            options: Shared::default(),
-            space_wait: work.field_writer(|it| &mut it.space_wait).into(),
-        }
+    pub(super) fn new(space_wait: &Topic<Option<String>>) -> CloneRequest {
+        CloneRequest { options: Shared::default(), space_wait: space_wait.writer().into() }
     }
 
     /// The options in effect.

@@ -36,12 +36,8 @@ pub(super) async fn run(ctx: Context) {
     while changes.changed().await.is_ok() {
         let Some(node) = ctx.status.node() else { continue };
         let wall = WallTime(span(UNIX_EPOCH.elapsed().unwrap_or_default()).0.cast_signed());
-        let stage = tracker.advance(
-            now(),
-            wall,
-            Serving::seen_by(&node, now()),
-            ctx.settings().stale_route_timeout(),
-        );
+        let stage =
+            tracker.advance(now(), wall, Serving::seen_by(&node, now()), ctx.settings().stale_route_timeout);
         // A full disk must not keep writers here, so the sessions are ended even if this fails.
         if std::mem::replace(&mut stored, stage) != stage
             && let Err(error) = store(path.clone(), stage).await

@@ -62,7 +62,7 @@ impl InstanceManager {
         let guard = Rc::new(GuardClient::new(Location { program, options }).context("could not open /proc")?);
         guard.set_watchdog_timing(&settings.core.clone().for_absence(absence), settings.watchdog_policy);
         let postgres = adapter::create(&settings, run_dir.clone())?;
-        let clone_request = CloneRequest::new(&status.work);
+        let clone_request = CloneRequest::new(&status.space_wait);
         let ctx = Context { live, data_dir, run_dir, status, directory, postgres, clone_request };
 
         let archiver = archive::start(&ctx);
@@ -76,7 +76,7 @@ impl InstanceManager {
         spawn_permanent(retention::run(ctx.clone()));
         let live = ctx.live.clone();
         spawn_permanent(crate::telemetry::log_rotation::run_forwarding(ctx.postgres.log_path(), move || {
-            live.get().forwards_postgres_log()
+            live.get().forwards_postgres_log
         }));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
 

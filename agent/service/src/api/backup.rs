@@ -15,8 +15,8 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
     // The parser's message could quote a secret.
     let request = serde_json::from_slice(&body)
         .map_err(|_| ApiResponse::bad_request("the body is not a request of `primacy backup`"))?;
-    let (postgres, sessions) =
-        api.rotator.postgres().ok_or_else(|| ApiResponse::unavailable("it has no database"))?;
+    let postgres = api.postgres.clone().ok_or_else(|| ApiResponse::unavailable("it has no database"))?;
+    let sessions = &api.runtime;
     let member = Member {
         settings: api.settings.get(),
         source: api.source.clone(),

@@ -19,9 +19,11 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     if uri.query() == Some(old_directories::QUERY) {
         return left_by_upgrade(&api).await;
     }
-    if let Some((postgres, runtime)) = api.rotator.postgres().filter(|_| uri.query() == Some("software")) {
+    if uri.query() == Some("software")
+        && let Some(postgres) = api.postgres.clone()
+    {
         let deadline = Instant::now() + software::EXAMINATION_TIME;
-        let check = runtime.spawn(async move {
+        let check = api.runtime.spawn(async move {
             // Concurrent requests must not use up the server's connections.
             static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
             let _turn = TURNS.acquire().await;
@@ -59,7 +61,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
 
 async fn left_by_upgrade(api: &Api) -> ApiResponse {
     let has_switched = api.status.node_is(|node| !node.is_store_stale() && !node.is_replaced());
-    let Some((postgres, _)) = api.rotator.postgres().filter(|_| has_switched) else {
+    let (Some(postgres), true) = (api.postgres.clone(), has_switched) else {
         return ApiResponse::unavailable("it may not have replaced its data directory yet");
     };
     match blocking(move || old_directories::find(&postgres)).await {

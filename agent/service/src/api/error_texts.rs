@@ -103,14 +103,14 @@ mod tests {
     fn failing(restapi: &str) -> Api {
         let api = test_api(restapi);
         let text = Some(TEXT.to_owned());
-        api.status.work.field_writer(|it| &mut it.start_error).set(text.clone());
+        api.status.start_error.writer().set(text.clone());
         let mut report = Report::default();
         report.repository_error.clone_from(&text);
         report.waits.clone_from(&text);
         report.backups.error.clone_from(&text);
         report.checks.error.clone_from(&text);
         report.verifications.error = text;
-        api.status.extra.backup.writer().set(Some(report));
+        api.status.backup.writer().set(Some(report));
         let key =
             crate::patroni::member(&api.status.overview(), &api.settings.get(), crate::host::clock::now());
         let mut archiving = Member::default();

@@ -25,7 +25,7 @@ const CONFIRMATION_POLL: Duration = Duration::from_millis(40);
 pub(super) async fn await_transition(api: &Api, path: &str, query: &[(String, String)]) {
     let is_pending = || {
         let snapshot = api.status.overview();
-        let starts = snapshot.work.activity == Some(PostgresState::Starting.as_str());
+        let starts = snapshot.activity == Some(PostgresState::Starting.as_str());
         let is_changing = |node: &Node| node.lease().is_some() && (starts || *node.role() == Role::Promoting);
         snapshot.node.as_deref().is_some_and(is_changing) && {
             let facts = Facts::at(now(), &snapshot, &api.settings.get());

@@ -44,7 +44,7 @@ pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBod
     };
     let options = CloneOptions { from_leader, delete_for_space };
     // While a clone runs, its own files would count against it. The core refuses the request then.
-    let is_busy = api.status.work.get().space_wait.is_none() && api.status.progress.get().is_some();
+    let is_busy = api.status.space_wait.get().is_none() && api.status.progress.get().is_some();
     if !is_busy
         && let Some(shortage) =
             space::check_request(&api.settings, &api.status, &api.directory, options).await

@@ -41,7 +41,7 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions
         members: members(&api),
     });
     document.held = api.status.node_is(|node| node.is_held());
-    document.site = settings.site().map(str::to_owned);
+    document.site = settings.site.as_deref().map(str::to_owned);
     ApiResponse::json(StatusCode::OK, &serde_json::json!(document))
 }
 

@@ -9,6 +9,8 @@ use crate::status::StatusHandle;
 use crate::store::StoreClient;
 use crate::store::backend::Backend as _;
 use crate::store::directory::Directory;
+use primacy_postgres::Postgres;
+use tokio::runtime::Handle;
 
 /// Handles to the parts of the agent that requests read or control.
 #[derive(Clone)]
@@ -25,6 +27,10 @@ pub struct Api {
     pub source: Source,
     /// The event loop's store client. Handlers use [`connect_to_store`](Self::connect_to_store) instead.
     pub store: StoreClient,
+    /// This member's PostgreSQL; `None` only in tests.
+    pub postgres: Option<Postgres>,
+    /// The event loop's runtime, on which PostgreSQL must be queried.
+    pub runtime: Handle,
     /// Replaces the CA and the passwords.
     pub rotator: Rotator,
 }
@@ -57,6 +63,8 @@ pub(super) fn test_api(restapi: &str) -> Api {
         restarts: RestartScheduler::load(status.clone(), std::path::Path::new("/nowhere")),
         status,
         directory: Directory::default(),
+        postgres: None,
+        runtime: Handle::current(),
         rotator: Rotator::new(settings.clone(), Source::of(None), None),
         settings,
         source: Source::of(None),

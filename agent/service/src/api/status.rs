@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 pub(super) fn snapshot(api: &Api) -> Overview {
     let mut snapshot = api.status.overview();
     if snapshot.details.postmaster.is_some_and(has_exited) {
-        snapshot.work.activity.get_or_insert(PostgresState::Stopped.as_str());
+        snapshot.activity.get_or_insert(PostgresState::Stopped.as_str());
         snapshot.details.rejects_connections = true;
     } else if snapshot.node.as_ref().is_some_and(|node| node.suspended_until().is_some()) {
-        snapshot.work.activity = Some("suspended");
+        snapshot.activity = Some("suspended");
         snapshot.details.rejects_connections = true;
         snapshot.details.replication.clear();
     }
@@ -35,7 +35,7 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
     let last_contact = api.directory.get().last_contact;
     let mut document = patroni::member_status(snapshot, &api.settings.get(), last_contact, now);
     document.primacy.archiving =
-        Option::as_ref(&api.status.extra.archive_coverage.get()).map(|coverage| Archiving {
+        Option::as_ref(&api.status.archive_coverage.get()).map(|coverage| Archiving {
             ended: coverage.ended.is_some(),
             recorded_in_role: coverage.ended.clone(),
             timeout_seconds: Some(coverage.timeout_seconds),
@@ -43,7 +43,7 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
                 coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
             ),
         });
-    document.primacy.backup = Option::clone(&api.status.extra.backup.get());
+    document.primacy.backup = Option::clone(&api.status.backup.get());
     json!(document)
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
         + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get())
         + &patroni::backup_metrics(
-            Option::as_ref(&api.status.extra.backup.get()),
+            Option::as_ref(&api.status.backup.get()),
             &api.settings.get(),
             unix_seconds().cast_signed(),
         )

@@ -98,13 +98,14 @@ async fn run_now(
     let settings = &api.settings.get();
     let candidate = request.candidate.as_deref();
     let is_leader = request.leader == settings.name.as_str();
-    match api.rotator.postgres().filter(|_| keeps_transactions && is_leader) {
-        Some((postgres, runtime)) => {
+    match api.postgres.clone() {
+        Some(postgres) if keeps_transactions && is_leader => {
+            let runtime = &api.runtime;
             PatientSwitchover { settings, status, directory, postgres, runtime, candidate, client }
                 .run()
                 .await
         }
-        None => {
+        Some(_) | None => {
             execute(settings, status, directory, Some(&request.leader), candidate, Requested::Switchover)
                 .await
         }

@@ -22,7 +22,7 @@ pub(super) async fn post(
     let id =
         id.ok_or_else(|| ApiResponse::bad_request("expected a JSON object with the number of a procedure"))?;
     let missing = || ApiResponse::text(StatusCode::NOT_FOUND, "this member has no bundle of that procedure");
-    let (postgres, _) = api.rotator.postgres().ok_or_else(missing)?;
+    let postgres = api.postgres.ok_or_else(missing)?;
     let file = blocking(move || File::open(postgres.upgrade_bundle(id))).await.map_err(|_| missing())?;
     Ok(Body::from_stream(try_unfold(file, |file| {
         blocking(move || {

@@ -11,15 +11,15 @@ use axum::response::{IntoResponse as _, Response};
 use primacy_core::policy::disk_space::Level;
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri) -> Response {
-    let may_survey = api.settings.get().warming_rate().is_some()
+    let may_survey = api.settings.get().warming_rate.is_some()
         && api.status.disk.get().level < Level::Filling
         && api
             .status
             .node_is(|node| node.is_primary(now()) && !node.is_paused() && !node.is_stopping_postgres());
-    let Some((postgres, runtime)) = api.rotator.postgres().filter(|_| may_survey) else {
+    let (Some(postgres), true) = (api.postgres.clone(), may_survey) else {
         return StatusCode::NO_CONTENT.into_response();
     };
-    match runtime.spawn(survey::list(postgres, uri.query() == Some("fresh"))).await {
+    match api.runtime.spawn(survey::list(postgres, uri.query() == Some("fresh"))).await {
         Ok(Ok(list)) => list.into_response(),
         Ok(Err(reason)) => (StatusCode::INTERNAL_SERVER_ERROR, reason).into_response(),
         Err(_) => StatusCode::NO_CONTENT.into_response(),
@@ -27,7 +27,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> Response {
 }
 
 pub(super) async fn post(State(api): State<Api>, uri: Uri, _: OptionalBody) -> ApiResponse {
-    if api.settings.get().warming_rate().is_some() {
+    if api.settings.get().warming_rate.is_some() {
         let _ =
             tokio::time::timeout(SWITCHOVER_WAIT, api.status.warming.hurry(uri.query() == Some("chosen")))
                 .await;

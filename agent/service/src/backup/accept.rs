@@ -216,7 +216,7 @@ pub(crate) async fn archive_remaining_wal(
     postgres: &Postgres,
     end: Position,
 ) -> anyhow::Result<()> {
-    let tool = PgBackRest::of_member(settings, settings.backup().context(NOT_SET_UP)?);
+    let tool = PgBackRest::of_member(settings, settings.backup.clone().context(NOT_SET_UP)?);
     let stanza = tool.stanza().await?.with_context(|| format!("there is no {}", tool.backup.location()))?;
     let archive = tool.archive(&stanza).await?;
     let timeline = end.epoch.0;

@@ -43,9 +43,10 @@ fn document(source: &Source) -> anyhow::Result<Value> {
 
 /// Writes pgBackRest's configuration for the settings in effect, if they have backups. This blocks.
 pub(super) fn configure(settings: &Settings, source: &Source) -> anyhow::Result<()> {
-    let Some(backup) = settings.backup() else { return Ok(()) };
-    let secrets = Secrets::load(settings, &document(source)?, &backup)?;
-    PgBackRest::configure(&config_path(&settings.postgres), backup, &secrets, Some(settings)).map(drop)
+    let Some(backup) = &settings.backup else { return Ok(()) };
+    let secrets = Secrets::load(settings, &document(source)?, backup)?;
+    PgBackRest::configure(&config_path(&settings.postgres), backup.clone(), &secrets, Some(settings))
+        .map(drop)
 }
 
 /// Fails if `stanza` has another database than this member.
@@ -68,7 +69,7 @@ pub(super) fn check_system(status: &StatusHandle, backup: &Backup, stanza: &Stan
 /// # Errors
 /// If backups are not set up, or the repository cannot be read in time.
 pub async fn list(settings: &Settings, timeline: Option<u32>) -> anyhow::Result<Listing> {
-    let tool = PgBackRest::of_member(settings, settings.backup().context(NOT_SET_UP)?);
+    let tool = PgBackRest::of_member(settings, settings.backup.clone().context(NOT_SET_UP)?);
     let listing = tokio::time::timeout(TIME_LIMIT, read_listing(tool, timeline)).await;
     listing.context(NO_ANSWER)?
 }
@@ -165,7 +166,7 @@ impl Member {
              each member's file, and repeat the command without the files"
         );
         let saved = Secrets::load(settings, document, backup)?;
-        let in_use = Secrets::load(settings, document, settings.backup().as_ref().unwrap_or(backup))?;
+        let in_use = Secrets::load(settings, document, settings.backup.as_ref().unwrap_or(backup))?;
         Ok(proposal.secrets.clone().or(saved).or(in_use))
     }
 
@@ -177,7 +178,8 @@ impl Member {
         document: &Value,
     ) -> anyhow::Result<()> {
         let backup = &tool.backup;
-        let is_new = self.settings.backup().is_none_or(|current| current.location() != backup.location());
+        let is_new =
+            self.settings.backup.as_ref().is_none_or(|current| current.location() != backup.location());
         ensure!(
             !is_new || document["bootstrap"]["from_backup"]["stanza"] != backup.stanza,
             "this cluster was restored from stanza {}, to which the original cluster may still write; pass \

@@ -149,7 +149,8 @@ impl<'a> Site<'a> {
     /// # Errors
     /// If the target is not reached.
     pub async fn restore(&self, target: &Target) -> anyhow::Result<Restored> {
-        let is_own = self.settings.backup().is_some_and(|own| own.location() == self.tool.backup.location());
+        let is_own =
+            self.settings.backup.as_ref().is_some_and(|own| own.location() == self.tool.backup.location());
         let mark = if is_own { self.mark_or_warn().await } else { None };
         if let Target::Time(time) = target {
             let now = mark.map_or_else(jiff::Timestamp::now, |mark| mark.time);

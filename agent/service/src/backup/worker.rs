@@ -120,7 +120,7 @@ async fn run(
     sessions: Handle,
     mut configured: watch::Receiver<Arc<Settings>>,
 ) {
-    let topic = agent.status.extra.backup.writer();
+    let topic = agent.status.backup.writer();
     let mut store = agent.directory.subscribe();
     let mut node = agent.status.node_changed.subscribe();
     let mut worker: Option<Worker> = None;
@@ -160,7 +160,7 @@ impl Worker {
         if before.as_ref().is_some_and(|worker| Arc::ptr_eq(&worker.context.settings, &settings)) {
             return before;
         }
-        let backup = settings.backup()?;
+        let backup = settings.backup.clone()?;
         if let Some(mut worker) =
             before.filter(|worker| worker.context.backup.location() == backup.location())
         {

@@ -214,13 +214,7 @@ impl SwitchoverScheduler {
         if decide(&request, &self.me, is_active_primary(), Timestamp::now(), age) == Decision::Wait {
             return;
         }
-        // If the key changes after this read, its deletion fails.
-        let site = match switchover::read_site(client).await {
-            Ok(site) => site.filter(|_| request.candidate.is_none()),
-            Err(error) => {
-                return tracing::warn!(%error, "{request}: could not read its key from {STORE}; retrying");
-            }
-        };
+        let site = if request.candidate.is_none() { request.site.clone() } else { None };
         match switchover::remove(client, &request).await {
             Ok(true) => state.maybe_deleted = None,
             // The key was changed or deleted, which the watch will deliver shortly.

@@ -31,7 +31,7 @@ impl SiteFacts {
     pub(super) fn new(settings: &Settings, snapshot: &Snapshot) -> SiteFacts {
         let records = || snapshot.view.members.values();
         SiteFacts {
-            sites: Sites::new(settings.cross_site(), sites::in_store(&snapshot.contents)),
+            sites: Sites::new(settings.cross_site, sites::in_store(&snapshot.contents)),
             config: settings.core.clone(),
             has_mode: settings.dynamic.contains_key("synchronous_cross_site"),
             is_strict: snapshot.view.is_strict(&settings.core),

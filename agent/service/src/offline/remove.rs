@@ -124,7 +124,7 @@ async fn announce_restore(
         ));
     }
     let dynamic = removed.contents.dynamic.clone().map(|stored| pause::without(stored.section));
-    intent.announce_with(client, dynamic.as_ref(), members, &removals).await.map_err(|error| {
+    intent.announce(client, dynamic.as_ref(), members, &removals).await.map_err(|error| {
         let message = format!(
             "the cluster was removed, but the restore could not be recorded: {error}. Copy DATA_DIR.run/dynamic.json into \
              bootstrap.dcs of the restoring member, and start that member first"

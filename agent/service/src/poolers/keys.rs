@@ -117,7 +117,7 @@ impl Keys {
 /// # Errors
 /// If the file is unreadable, or has no key.
 pub fn configured_keys(settings: &Settings) -> anyhow::Result<Vec<String>> {
-    let Some(path) = settings.pooler_key_file() else { return Ok(Vec::new()) };
+    let Some(path) = &settings.pooler_key_file else { return Ok(Vec::new()) };
     let text = files::read(path).context("primacy.pooler_key_file")?;
     let keys: Vec<String> = lines(&text).map(str::to_owned).collect();
     anyhow::ensure!(

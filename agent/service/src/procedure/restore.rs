@@ -107,7 +107,7 @@ async fn archive(settings: &Settings, postgres: &Postgres, end: Position) -> any
 /// Runs on the primary, which has therefore installed the copy or cloned it.
 async fn start(agent: &Handles, goal: Restore) {
     let settings = agent.settings.get();
-    if settings.backup().is_some() {
+    if settings.backup.is_some() {
         while Queue::Backups.update(&agent.client, |record| Some(request(record, true))).await.is_err() {
             sleep(Duration::from_secs(1)).await;
         }

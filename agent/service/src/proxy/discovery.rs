@@ -273,7 +273,7 @@ impl Discovery {
         let settings = self.settings.get();
         let is_local = |name: &Name| {
             let mut agents = self.agents.values().filter(|agent| agent.name.as_ref() == Some(name));
-            settings.site().is_some() && agents.any(|agent| agent.site.as_deref() == settings.site())
+            settings.site.is_some() && agents.any(|agent| agent.site.as_deref() == settings.site.as_deref())
         };
         let routes = self.router.routes(settings.proxy.read_only, now).preferring(is_local);
         let mut agents_reachable = BTreeMap::new();

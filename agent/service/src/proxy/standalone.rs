@@ -136,11 +136,11 @@ fn apply(new: Settings, settings: &LiveSettings, service: &Service) {
     }
     service.reload(&new.proxy.ports);
     telemetry::reconfigure(&new.log);
-    // `methods` holds the site.
     settings.replace(Settings {
         proxy: new.proxy,
         rest: new.rest,
-        methods: new.methods,
+        site: new.site,
+        pooler_key_file: new.pooler_key_file,
         ..Settings::clone(&running)
     });
     tracing::info!("reloaded the configuration");

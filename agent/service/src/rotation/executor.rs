@@ -46,11 +46,6 @@ impl Rotator {
         Rotator { settings, source, database, runtime: Handle::current(), busy: Arc::default() }
     }
 
-    /// This member's PostgreSQL, and the runtime on which it must be queried.
-    pub(crate) fn postgres(&self) -> Option<(Postgres, &Handle)> {
-        Some((self.database.as_ref()?.0.clone(), &self.runtime))
-    }
-
     fn pki(&self) -> anyhow::Result<Pki> {
         let settings = self.settings.get();
         settings.pki.clone().filter(|_| settings.rest.tls.is_some()).context("this member has no cluster CA")

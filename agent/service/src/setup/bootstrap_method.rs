@@ -58,8 +58,10 @@ pub async fn run_with_backup(
         stored.is_none_or(|it| it.system.is_none()),
         "the cluster exists, and is left unchanged; this command is for bootstrap.method"
     );
-    let own =
-        settings.backup().context("set bootstrap.dcs.primacy.backup to the repository of the backups")?;
+    let own = settings
+        .backup
+        .clone()
+        .context("set bootstrap.dcs.primacy.backup to the repository of the backups")?;
     // The agent's own file follows the dynamic configuration, which may be that of a failed attempt.
     let config = settings.postgres.run_dir().join("pgbackrest.bootstrap.conf");
     let mut tool =

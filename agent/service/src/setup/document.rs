@@ -60,7 +60,7 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
     // The empty key tells the new member that it needs a site of its own.
     if let Some(document) = document.as_object_mut() {
         document.shift_remove("site");
-        document.extend(settings.site().map(|_| ("site".to_owned(), Value::Null)));
+        document.extend(settings.site.as_deref().map(|_| ("site".to_owned(), Value::Null)));
     }
     // The empty section tells the new member to size PostgreSQL for its own host.
     if let Some(Value::Object(sizes)) = document.pointer_mut("/postgresql/default_parameters") {

@@ -14,47 +14,26 @@ use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
 /// The properties of a new cluster.
-pub struct NewCluster {
+pub struct NewCluster<'a> {
     /// The cluster's name.
     pub scope: String,
     /// The locale for `initdb`.
     pub locale: String,
     /// Further keys for all members. An `etcd3` section selects external etcd.
     pub shared: Section,
+    /// Whether PostgreSQL is sized for this host.
+    pub sizing: Sizing,
+    /// The backups from which the cluster is restored instead of being created empty.
+    pub backups: Option<&'a super::from_backup::Source>,
 }
 
 /// Writes the first member's files, or returns those of an unfinished `init`.
 ///
 /// # Errors
-/// If the host is unsuitable, or already has a member or data.
-pub async fn prepare(account: &Account, options: &Options, new: NewCluster) -> anyhow::Result<Installed> {
-    prepare_sized(account, options, new, Sizing::Off).await
-}
-
-/// Like [`prepare`], and can size PostgreSQL.
-///
-/// # Errors
-/// As for [`prepare`].
-pub async fn prepare_sized(
-    account: &Account,
-    options: &Options,
-    new: NewCluster,
-    sizing: Sizing,
-) -> anyhow::Result<Installed> {
-    prepare_from(account, options, new, sizing, None).await
-}
-
-/// Like [`prepare_sized`]. With `backups`, the cluster is restored instead of being created empty.
-///
-/// # Errors
-/// As for [`prepare`], and if the backups cannot be read.
-pub async fn prepare_from(
-    account: &Account,
-    options: &Options,
-    new: NewCluster,
-    sizing: Sizing,
-    backups: Option<&super::from_backup::Source>,
-) -> anyhow::Result<Installed> {
+/// If the host is unsuitable or already has a member or data, or the backups cannot be read.
+pub async fn prepare(account: &Account, options: &Options, new: NewCluster<'_>) -> anyhow::Result<Installed> {
+    let sizing = new.sizing;
+    let backups = new.backups;
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         backups.iter().try_for_each(|backups| backups.check_repeated(&config))?;

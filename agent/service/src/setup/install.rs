@@ -88,11 +88,11 @@ impl Installed {
     /// Fails if `--site` contradicts the configuration.
     pub(super) fn check_site(&self, site: Option<&str>) -> anyhow::Result<()> {
         ensure!(
-            site.is_none() || site == self.settings.site(),
+            site.is_none() || site == self.settings.site.as_deref(),
             "{} already configures {} with {}, and is left unchanged; to change that, set `site` there and restart the agent",
             self.config.display(),
             self.settings.name,
-            self.settings.site().map_or("no site".to_owned(), |site| format!("the site {site}"))
+            self.settings.site.as_deref().map_or("no site".to_owned(), |site| format!("the site {site}"))
         );
         Ok(())
     }

@@ -27,44 +27,23 @@ pub struct Application {
     pub witness: bool,
     /// Take over the name of a member that is down.
     pub replace: bool,
+    /// Whether PostgreSQL is sized for this host, provided that the admitting member is sized.
+    pub sizing: Sizing,
+    /// The site of this host.
+    pub site: Option<String>,
 }
 
 /// Writes the new member's files, or returns those of an earlier `join` to the same cluster.
 ///
 /// # Errors
-/// If no member admits this one, or the host is unsuitable or already has another member or data.
+/// If no member admits this one, the host is unsuitable or already has another member or data, or only the admitting member has a site.
 pub async fn prepare(
     account: &Account,
     options: &Options,
     application: &Application,
 ) -> anyhow::Result<Installed> {
-    prepare_sized(account, options, application, Sizing::Off).await
-}
-
-/// Like [`prepare`], and can size PostgreSQL if the admitting member is sized.
-///
-/// # Errors
-/// As for [`prepare`].
-pub async fn prepare_sized(
-    account: &Account,
-    options: &Options,
-    application: &Application,
-    sizing: Sizing,
-) -> anyhow::Result<Installed> {
-    prepare_in_site(account, options, application, sizing, None).await
-}
-
-/// Like [`prepare_sized`], for a host in `site`.
-///
-/// # Errors
-/// As for [`prepare`], and if the admitting member has a site, but this host has none.
-pub async fn prepare_in_site(
-    account: &Account,
-    options: &Options,
-    application: &Application,
-    sizing: Sizing,
-    site: Option<&str>,
-) -> anyhow::Result<Installed> {
+    let sizing = application.sizing;
+    let site = application.site.as_deref();
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         installed.check_site(site)?;
@@ -170,7 +149,7 @@ async fn first_offer(
     options: &Options,
     application: &Application,
 ) -> anyhow::Result<(Session, Request, (String, IpAddr), Offer)> {
-    let Application { members, token, witness, replace } = application;
+    let Application { members, token, witness, replace, .. } = application;
     let name = options.member_name()?;
     let given = options.address.as_deref().map(address::check).transpose()?;
     let mut failures = String::new();

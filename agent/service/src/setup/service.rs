@@ -188,7 +188,7 @@ async fn is_spare(settings: &Settings, members: &[EtcdMember]) -> bool {
     let names: Vec<&str> =
         members.iter().filter(|member| member.id.is_some()).map(|member| member.name.as_str()).collect();
     let own = settings.name.as_str();
-    let Some(store) = settings.site().and_then(|_| StoreClient::for_command(settings).ok()) else {
+    let Some(store) = settings.site.as_deref().and_then(|_| StoreClient::for_command(settings).ok()) else {
         return false;
     };
     let Ok(snapshot) = Snapshot::read(&store).await else { return false };

@@ -26,7 +26,7 @@ pub(crate) async fn before_switchover(
     directory: &Directory,
     candidate: Option<&str>,
 ) {
-    if settings.warming_rate().is_none() {
+    if settings.warming_rate.is_none() {
         return;
     }
     let view = status.view();

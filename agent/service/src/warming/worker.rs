@@ -31,7 +31,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 /// Starts the thread as soon as warming is enabled.
 pub async fn start(live: LiveSettings, status: StatusHandle, directory: Directory, postgres: Postgres) {
-    let _ = live.subscribe().wait_for(|settings| settings.warming_rate().is_some()).await;
+    let _ = live.subscribe().wait_for(|settings| settings.warming_rate.is_some()).await;
     let worker = Worker { live, status, directory, postgres, sessions: Handle::current() };
     let failed = |error| tracing::warn!(%error, "could not start warming the cache; restart the agent");
     let run = move || match Builder::new_current_thread().enable_all().build() {
@@ -116,8 +116,7 @@ impl Worker {
     }
 
     fn part(&self) -> Part {
-        let (Some(bytes_per_second), Some(node)) = (self.live.get().warming_rate(), self.status.node())
-        else {
+        let (Some(bytes_per_second), Some(node)) = (self.live.get().warming_rate, self.status.node()) else {
             return Part::None;
         };
         let view = node.view();

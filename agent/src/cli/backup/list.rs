@@ -75,7 +75,7 @@ fn agents(settings: &Settings, contents: &Contents) -> Vec<Agent> {
 async fn read_here(cluster: &Cluster, snapshot: Snapshot) -> Result<Listing, Failure> {
     let timeline = Some(snapshot.view.epoch().0).filter(|epoch| *epoch > 0);
     let local = Local::with(cluster, snapshot)?;
-    if local.settings.backup().is_none() {
+    if local.settings.backup.is_none() {
         return Err(Failure::not_done(format!(
             "the store is unavailable, and no settings for backups can be read in {}; if the cluster has \
              managed backups, run the command as root or as the agent's user",

@@ -50,6 +50,6 @@ impl Local {
     }
 
     pub(super) fn backup(&self) -> Result<Backup, Failure> {
-        self.settings.backup().ok_or_else(|| Failure::not_done(NOT_SET_UP))
+        self.settings.backup.clone().ok_or_else(|| Failure::not_done(NOT_SET_UP))
     }
 }

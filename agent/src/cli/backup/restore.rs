@@ -77,12 +77,12 @@ async fn restore_copy(args: &RestoreArgs, target: &Target) -> Result<(), Failure
     let progress = |step: &str| steps.show(step);
     let names_stanza = given.contains_key("stanza");
     let mut site = if given.is_empty() && secrets.is_empty() {
-        let backup = local.settings.backup().ok_or_else(|| Failure::not_done(NO_REPOSITORY))?;
+        let backup = local.settings.backup.clone().ok_or_else(|| Failure::not_done(NO_REPOSITORY))?;
         Site::new(&local.settings, backup, &local.contents, &progress)?
     } else {
         let current = local.settings.dynamic.get("primacy").map_or(&Value::Null, |keys| &keys["backup"]);
         let (_, named) = super::changed(current, given, &local.settings.scope)?;
-        let present = local.settings.backup().unwrap_or_else(|| named.clone());
+        let present = local.settings.backup.clone().unwrap_or_else(|| named.clone());
         let mut site = Site::new(&local.settings, present, &local.contents, &progress)?;
         site.read_from(named, secrets, &local.document)?;
         site

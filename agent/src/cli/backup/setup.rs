@@ -74,7 +74,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
 /// The patch that turns the `current` settings into those in the member's file. The stanza stays unless the
 /// file names another; a major upgrade may have added a suffix.
 fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> {
-    let in_file = settings.backup().ok_or_else(|| {
+    let in_file = settings.backup.clone().ok_or_else(|| {
         Failure::not_done(format!(
             "this member's file has no bootstrap.dcs.primacy.backup{}",
             or_value("backup.repository")

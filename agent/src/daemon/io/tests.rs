@@ -68,7 +68,7 @@ async fn clone_options_apply_only_to_an_accepted_request() {
         assert_eq!(tokio::join!(reinit(options), node).0, Some(reply));
         assert_eq!(io.clone_request.options(), expected);
     }
-    io.status.work.field_writer(|it| &mut it.space_wait).set(Some("no space".to_owned()));
+    io.status.space_wait.writer().set(Some("no space".to_owned()));
     tokio::select! {
         reply = reinit(CloneOptions::default()) => assert_eq!(reply, Some(Reply::Reinitializes)),
         _ = io.next_command() => panic!("the node would refuse this request, because the clone is running"),

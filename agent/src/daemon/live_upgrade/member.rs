@@ -108,6 +108,6 @@ fn activity(snapshot: &Overview) -> Option<String> {
     {
         Some("a switchover is in progress".to_owned())
     } else {
-        snapshot.work.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
+        snapshot.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
     }
 }

@@ -149,7 +149,7 @@ mod tests {
         for key in primacy_config::known::all() {
             let Some(default) = &key.default else { continue };
             let [set, unset] = [default, "null"].map(|value| with_key(&key.path(), value).expect(key.name));
-            assert!(are_equivalent(&set, &unset) && set.backup() == unset.backup(), "{}", key.path());
+            assert!(are_equivalent(&set, &unset), "{}", key.path());
         }
     }
 

@@ -137,7 +137,7 @@ pub fn pgbouncer_metrics(reports: &Reports, settings: &Settings) -> String {
 /// The metrics of cache warming, if it is enabled.
 pub fn warming_metrics(report: crate::status::warming::Report, settings: &Settings) -> String {
     let mut page = new_page("primacy_warming_", settings);
-    if settings.warming_rate().is_some() {
+    if settings.warming_rate.is_some() {
         page.put("listed_bytes", "Size of the primary's most used pages", report.listed_bytes);
         page.put("cached_bytes", "Part of those pages that this standby has cached", report.cached_bytes);
         page.put("read_bytes_total", "Data that warming has read from storage", report.read_bytes);
@@ -365,7 +365,7 @@ mod tests {
         let server = details.postmaster_start_time.clone();
         let pending = Some(PendingRestart { parameters: serde_json::json!({"a": {}}), revision: 0, server });
         let mut snapshot = Overview { details, pending, ..Overview::default() };
-        snapshot.work.activity = Some("starting");
+        snapshot.activity = Some("starting");
         let page = metrics(&snapshot, &settings("x"), 17, Time(1));
         let values = values(&page);
         let value = |name: &str| values.get(name).map(|(_, value)| *value);

@@ -19,7 +19,7 @@ pub(super) const VERSION: &str = "4.1.0";
 
 /// The `state` field of all documents: the operation in progress, or else the state of PostgreSQL.
 pub fn state(snapshot: &Overview, node: Option<&Status>) -> &'static str {
-    let state = match (snapshot.work.activity, node) {
+    let state = match (snapshot.activity, node) {
         (Some(_), Some(node)) if node.is_restarting => return "restarting",
         (Some(activity), _) => return activity,
         (None, Some(_)) if snapshot.details.rejects_connections => PostgresState::Starting,
@@ -67,11 +67,11 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::PROXY_URL, proxy_url);
     key.set(field::BEARER_DIGEST, digest);
     key.set(field::SOURCE_ADDRESSES, addresses);
-    key.set(field::SITE, settings.site().map(str::to_owned));
+    key.set(field::SITE, settings.site.as_deref().map(str::to_owned));
     key.set(field::TAGS, tags.map(Tags));
 
     let pending = snapshot.waits_for_restart();
-    let has_diverged = snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair());
+    let has_diverged = snapshot.verdict().is_some_and(|verdict| verdict.needs_repair());
     let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
     let logical_slots = Some(snapshot.logical_slots.clone()).filter(|slots| !slots.is_empty());
     key.set_flag(field::PENDING_RESTART, pending.is_some());
@@ -131,7 +131,7 @@ fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
 /// seconds.
 pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> Value {
     let mut document = json!(member_status(snapshot, settings, last_contact, now));
-    if let Some(site) = settings.site() {
+    if let Some(site) = settings.site.as_deref() {
         document["site"] = json!(site);
     }
     document
@@ -306,7 +306,7 @@ mod tests {
         let expected = json!({"what": "copy", "seconds": 0, "percent": 42});
         for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
             let mut snapshot = Overview { progress, ..Overview::default() };
-            snapshot.work.activity = Some("creating replica");
+            snapshot.activity = Some("creating replica");
             assert_eq!(status(&snapshot, &settings, 0, Time(0))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&snapshot, &settings, Time(0))).expect("a member");

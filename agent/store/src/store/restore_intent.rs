@@ -93,24 +93,11 @@ impl Intent {
         Removals::default().timeline_choice(self, timeline)
     }
 
-    /// Writes the note, with the dynamic configuration and the members of the removed cluster.
+    /// Writes the note, with the dynamic configuration, the members of the removed cluster and `removals`, in one transaction.
     ///
     /// # Errors
     /// If the store did not confirm the write.
     pub async fn announce(
-        &self,
-        store: &impl Backend,
-        dynamic: Option<&Section>,
-        members: &Addresses,
-    ) -> Result<(), StoreError> {
-        self.announce_with(store, dynamic, members, &Removals::default()).await
-    }
-
-    /// Like [`Intent::announce`], and writes `removals` in the same transaction.
-    ///
-    /// # Errors
-    /// If the store did not confirm the write.
-    pub async fn announce_with(
         &self,
         store: &impl Backend,
         dynamic: Option<&Section>,

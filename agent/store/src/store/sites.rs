@@ -55,9 +55,9 @@ pub fn known(settings: &Settings, contents: &Contents) -> Option<Sites> {
     let mut members = in_store(contents);
     if !settings.client_only {
         members.remove(&settings.name);
-        members.extend(settings.site().map(|site| (settings.name.clone(), site.to_owned())));
+        members.extend(settings.site.as_deref().map(|site| (settings.name.clone(), site.to_owned())));
     }
-    (!members.is_empty()).then(|| Sites::new(settings.cross_site(), members))
+    (!members.is_empty()).then(|| Sites::new(settings.cross_site, members))
 }
 
 /// The standby that a switchover to `site` promotes: an electable one if possible, then by priority and by WAL position.

@@ -17,6 +17,8 @@ pub struct ScheduledSwitchover {
     pub leader: Option<String>,
     /// The member to promote; the best standby if `None`.
     pub candidate: Option<String>,
+    /// The site whose best standby is promoted. A candidate takes precedence.
+    pub site: Option<String>,
     /// When it is due. `None` means immediately: patronictl writes that when it cannot reach any agent.
     pub at: Option<Timestamp>,
     /// The revision of the key.
@@ -29,9 +31,12 @@ impl ScheduledSwitchover {
         let value: Value = serde_json::from_slice(value).ok()?;
         let text = |field: &str| value[field].as_str().filter(|text| !text.is_empty());
         let at = text("scheduled_at").map(str::parse).transpose().ok()?;
-        let [leader, candidate] = ["leader", "member"].map(|field| text(field).map(str::to_owned));
-        let names_member = leader.is_some() || candidate.is_some();
-        names_member.then_some(ScheduledSwitchover { leader, candidate, at, revision })
+        let leader = text("leader").map(str::to_owned);
+        let candidate = text("member").map(str::to_owned);
+        if leader.is_none() && candidate.is_none() {
+            return None;
+        }
+        Some(ScheduledSwitchover { leader, candidate, site: text("site").map(str::to_owned), at, revision })
     }
 }
 
@@ -68,16 +73,6 @@ pub async fn schedule_to_site(
     at: Timestamp,
 ) -> Result<(), StoreError> {
     put(store, json!({"leader": leader, "site": site, "scheduled_at": at.to_string()})).await
-}
-
-/// Reads the site to which the scheduled switchover leads, if it names one.
-///
-/// # Errors
-/// If the store is unreachable.
-pub async fn read_site(store: &impl Backend) -> Result<Option<String>, StoreError> {
-    let entry = store.get(store.paths().patroni(KEY), REQUEST_TIMEOUT).await?;
-    let value: Value = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default();
-    Ok(value["site"].as_str().filter(|site| !site.is_empty()).map(str::to_owned))
 }
 
 async fn put(store: &impl Backend, value: Value) -> Result<(), StoreError> {

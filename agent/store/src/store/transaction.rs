@@ -97,7 +97,7 @@ impl Translator {
                         paths,
                         &self.directory.slots.borrow(),
                         heartbeat.end,
-                        settings.site(),
+                        settings.site.as_deref(),
                     )
                 })
             }

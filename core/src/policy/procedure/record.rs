@@ -181,7 +181,6 @@ pub struct Cleanup {
     serde(tag = "name", rename_all = "snake_case")
 )]
 #[allow(missing_docs, reason = "each variant describes its fields")]
-#[repr(u8)]
 pub enum Stage {
     /// The leader waits until [`rolling_restart::next`](crate::policy::rolling_restart::next) permits a step.
     Choose,
@@ -218,13 +217,13 @@ pub enum Stage {
     Aborted { reason: String, is_uncertain: bool },
     /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again,
     /// on the old version.
-    Resume { reason: String } = 16,
+    Resume { reason: String },
     /// Each member deletes the old version's data directory.
     Delete,
     /// A stage of a later release.
-    // Serde needs this variant last, and it keeps its released discriminant.
+    // Serde needs this variant last.
     #[cfg_attr(feature = "serde", serde(other))]
-    Unknown = 15,
+    Unknown,
 }
 
 /// The result of a member's work in a stage.

@@ -110,7 +110,10 @@ impl Check {
         let on_hold = self.rng.permille(100);
         let switchover_helps = self.switchovers == 0;
         let index = |name| NAMES.iter().position(|known| *known == name).expect("a member's name");
-        match next(&Cluster { primary, standbys: &standbys, mode: self.mode, switchover_helps, on_hold }) {
+        match next(
+            &Cluster { primary, standbys: &standbys, mode: self.mode, switchover_helps, on_hold },
+            None,
+        ) {
             Step::Wait(_) => Ok(false),
             Step::Done if self.servers.iter().all(|server| server.running == self.wanted) => Ok(true),
             Step::Done => Err("it ended although a member runs with the old settings".to_owned()),

@@ -45,7 +45,7 @@ impl Archiver {
             };
             let current = self.status.node().as_deref().and_then(key);
             interval = if current.is_some() { TICK } else { IDLE_TICK };
-            if current.is_none() || !self.accepts_sql() || self.status.work.get().activity.is_some() {
+            if current.is_none() || !self.accepts_sql() || self.status.activity.get().is_some() {
                 continue;
             }
             let result = async {

@@ -57,7 +57,7 @@ impl Archiver {
     fn trigger(&self) -> Option<Trigger> {
         let reloads = *self.status.reloads_completed.borrow();
         let snapshot = self.status.overview();
-        let postmaster = snapshot.details.postmaster.filter(|_| snapshot.work.activity.is_none())?;
+        let postmaster = snapshot.details.postmaster.filter(|_| snapshot.activity.is_none())?;
         Some((postmaster, reloads, snapshot.pending_restart().cloned()))
     }
 

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(ctx: Context) {
     let found = ctx.status.kept_wal.writer();
     let mut examined = None;
-    let diverged = ctx.status.extra.diverged.writer();
+    let diverged = ctx.status.diverged.writer();
     loop {
         tick(INTERVAL).await;
         let kept = ctx.with_node(|node| node.status(now()).kept_wal).flatten();

@@ -27,7 +27,7 @@ pub(super) struct CoverageWatch {
 impl CoverageWatch {
     pub(super) fn new(ctx: &Context) -> CoverageWatch {
         CoverageWatch {
-            topic: ctx.status.extra.archive_coverage.writer().into(),
+            topic: ctx.status.archive_coverage.writer().into(),
             last: Cell::default(),
             query: Cell::default(),
         }
@@ -45,7 +45,7 @@ impl CoverageWatch {
             }
         };
         let is_beginning =
-            Option::as_ref(&ctx.status.extra.archive_coverage.get()).is_some_and(|it| it.awaits_command);
+            Option::as_ref(&ctx.status.archive_coverage.get()).is_some_and(|it| it.awaits_command);
         let interval = if is_beginning { BEGINNING_INTERVAL } else { INTERVAL };
         let is_due = self
             .last
@@ -61,7 +61,7 @@ impl CoverageWatch {
 }
 
 async fn publish(ctx: Context, topic: Arc<Writer<Option<Coverage>>>) {
-    let previous = Option::clone(&ctx.status.extra.archive_coverage.get()).unwrap_or_default();
+    let previous = Option::clone(&ctx.status.archive_coverage.get()).unwrap_or_default();
     let coverage = ctx.postgres.archive_coverage(&previous, probe_deadline()).await;
     let coverage = coverage.inspect_err(|error| tracing::debug!(%error, "the archive's coverage is unknown"));
     topic.set(coverage.ok());

@@ -20,7 +20,7 @@ use crate::instance::timing::{
     ADMISSION_PROBE_INTERVAL, FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline,
 };
 use crate::status::wait_reason::wait_reason;
-use crate::status::{Details, FieldWriter, Work, Writer};
+use crate::status::{Details, Writer};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Foreign, Instance, Observation, Op};
 use primacy_core::quorum::SyncStandbys;
@@ -62,7 +62,7 @@ pub(crate) struct Monitor {
     checksums: ChecksumWatch,
     coverage: CoverageWatch,
     details: Writer<Details>,
-    start_error: FieldWriter<Work, Option<String>>,
+    start_error: Writer<Option<String>>,
     exits: RefCell<Exits>,
     /// The WAL writer of a primary, or the WAL receiver of a standby that streams.
     wal_process: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
@@ -98,7 +98,7 @@ impl Monitor {
             checksums: ChecksumWatch::new(&ctx),
             coverage: CoverageWatch::new(&ctx),
             details: ctx.status.details.writer(),
-            start_error: ctx.status.work.field_writer(|it| &mut it.start_error),
+            start_error: ctx.status.start_error.writer(),
             ctx,
             guard,
             follower,

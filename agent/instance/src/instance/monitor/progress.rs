@@ -78,7 +78,7 @@ pub(super) async fn publish(postgres: Postgres, status: StatusHandle, operations
         {
             status.events.emit("progress", report, report);
         }
-        if report.is_some() || status.work.get().activity.is_some() {
+        if report.is_some() || status.activity.get().is_some() {
             busy_at = Instant::now();
         }
         topic.set(report);

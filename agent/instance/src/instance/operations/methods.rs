@@ -9,7 +9,7 @@ use crate::instance::context::Context;
 use crate::instance::convert::state_failure;
 use crate::instance::datadir::{state_file, volume};
 use crate::instance::timing::probe_deadline;
-use crate::status::{FieldWriter, Work, Writer};
+use crate::status::Writer;
 use primacy_core::Name;
 use primacy_core::instance::{Data, Failure, Instance, Operation, PersistentState};
 use primacy_core::policy::copied;
@@ -29,7 +29,7 @@ pub(super) enum Origin {
 pub(super) struct ReplicaCreator {
     ctx: Context,
     failures: Failures,
-    is_fresh_backup: FieldWriter<Work, bool>,
+    is_fresh_backup: Writer<bool>,
     remote_error: Writer<Option<String>>,
     /// The method that restored the data directory, until the standby has streamed.
     unproven: RefCell<Option<String>>,
@@ -39,8 +39,8 @@ impl ReplicaCreator {
     /// Creates the component without earlier failures.
     pub(super) fn new(ctx: Context) -> ReplicaCreator {
         ReplicaCreator {
-            is_fresh_backup: ctx.status.work.field_writer(|it| &mut it.is_fresh_backup),
-            remote_error: ctx.status.extra.remote_clone_error.writer(),
+            is_fresh_backup: ctx.status.is_fresh_backup.writer(),
+            remote_error: ctx.status.remote_clone_error.writer(),
             ctx,
             failures: Failures::default(),
             unproven: RefCell::default(),

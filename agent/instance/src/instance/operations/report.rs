@@ -2,14 +2,14 @@
 
 use crate::host::clock::now;
 use crate::instance::context::Context;
-use crate::status::{FieldWriter, Work};
+use crate::status::Writer;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Failure, Op, Operation};
 
 /// Reports the operations that start, stop or replace the instance. The core reports failures.
 pub(super) struct OperationReporter {
     ctx: Context,
-    activity: FieldWriter<Work, Option<&'static str>>,
+    activity: Writer<Option<&'static str>>,
     /// Limits the messages of an operation that keeps failing and is retried.
     retries: LogRateLimiter,
 }
@@ -17,11 +17,7 @@ pub(super) struct OperationReporter {
 impl OperationReporter {
     /// Creates a reporter that publishes to the member's status.
     pub(super) fn new(ctx: Context) -> OperationReporter {
-        OperationReporter {
-            activity: ctx.status.work.field_writer(|it| &mut it.activity),
-            ctx,
-            retries: LogRateLimiter::default(),
-        }
+        OperationReporter { activity: ctx.status.activity.writer(), ctx, retries: LogRateLimiter::default() }
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.

@@ -40,7 +40,7 @@ pub(crate) async fn set_aside_leftovers(ctx: &Context, operation: &Operation) ->
 /// core has derived from nonces. It finds none in a standby cluster, or after the cluster was created again.
 fn left_leaders_history(ctx: &Context, instance: &Instance, judged: Option<Position>) -> Option<Position> {
     let Some(own) = instance.data() else { return judged };
-    let compared = ctx.status.overview().work.source_verdict.and_then(|verdict| parting_point(verdict, own));
+    let compared = ctx.status.overview().verdict().and_then(|verdict| parting_point(verdict, own));
     let known = compared.into_iter().chain(judged).min_by_key(|point| point.lsn);
     if known.is_some() || ctx.is_standby_cluster() {
         return known;

@@ -13,7 +13,7 @@ use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
-use crate::status::{FieldWriter, Work};
+use crate::status::Writer;
 use primacy_core::instance::{Failure, Instance};
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::policy::standby_cluster::{REMOTE, is_standby_cluster};
@@ -31,7 +31,7 @@ const SPARSE_PERIOD: Span = Span::secs(2);
 pub(crate) struct Follower {
     ctx: Context,
     /// Written by the check of the source that is in use.
-    verdict: Rc<FieldWriter<Work, Option<Verdict>>>,
+    verdict: Rc<Writer<Option<Verdict>>>,
     /// The leader and epoch being followed. It is `None` after a restart of the agent, which makes the core
     /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
@@ -61,7 +61,7 @@ impl Follower {
 
     /// Creates a follower without a source.
     pub(crate) fn new(ctx: Context) -> Follower {
-        let verdict = Rc::new(ctx.status.work.field_writer(|it| &mut it.source_verdict));
+        let verdict = Rc::new(ctx.status.source_verdict.writer());
         Follower {
             router: Router::new(ctx.clone()),
             remote: Remote::new(ctx.clone(), verdict.clone()),

@@ -43,7 +43,7 @@ impl LocalHistory {
     pub(crate) fn new(ctx: &Context, data: &Data) -> LocalHistory {
         let wrote = ctx.with_node(|node| standby_cluster::has_written(node.view(), data)).unwrap_or(true);
         // A backup has no WAL of its own that a source could lack.
-        let wrote = wrote && !ctx.status.work.get().is_fresh_backup;
+        let wrote = wrote && !*ctx.status.is_fresh_backup.get();
         let settings = ctx.settings();
         let upstream = settings.standby_cluster.as_ref().and_then(|cluster| cluster.restore_command.clone());
         let restore_command = upstream.or_else(|| settings.postgres.restore_command.clone());

@@ -3,7 +3,7 @@
 
 use super::history_check::{LocalHistory, SourceCheck, difference, must_verify};
 use crate::instance::context::Context;
-use crate::status::{FieldWriter, Work};
+use crate::status::Writer;
 use primacy_core::Name;
 use primacy_core::instance::Instance;
 use primacy_core::policy::standby_cluster::Verdict;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// The checks of a member's sources.
 pub(super) struct LeaderCheck {
     ctx: Context,
-    verdict: Rc<FieldWriter<Work, Option<Verdict>>>,
+    verdict: Rc<Writer<Option<Verdict>>>,
     leader: SourceCheck,
     archive: SourceCheck,
     was_streaming: Cell<bool>,
@@ -23,7 +23,7 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    pub(super) fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> LeaderCheck {
+    pub(super) fn new(ctx: Context, verdict: Rc<Writer<Option<Verdict>>>) -> LeaderCheck {
         let (leader, archive, was_streaming, restricts) = Default::default();
         LeaderCheck { ctx, verdict, leader, archive, was_streaming, restricts }
     }

@@ -10,7 +10,7 @@ use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::convert::{data, failure, wal_position};
 use crate::instance::timing::probe_deadline;
-use crate::status::{FieldWriter, Work};
+use crate::status::Writer;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Data, Failure, Instance};
 use primacy_core::policy::standby_cluster::Verdict;
@@ -41,8 +41,8 @@ const NOT_CONFIGURED: &str = "the dynamic configuration has no valid standby_clu
 /// The standby leader's connection to the upstream.
 pub(super) struct Remote {
     ctx: Context,
-    verdict: Rc<FieldWriter<Work, Option<Verdict>>>,
-    problem: FieldWriter<Work, Option<String>>,
+    verdict: Rc<Writer<Option<Verdict>>>,
+    problem: Writer<Option<String>>,
     /// The settings that PostgreSQL was last configured from.
     applied: RefCell<Option<Arc<Settings>>>,
     /// The server of those settings that was found to have this cluster's history. PostgreSQL compares only timeline numbers, which
@@ -79,11 +79,11 @@ enum Finding {
 }
 
 impl Remote {
-    pub(super) fn new(ctx: Context, verdict: Rc<FieldWriter<Work, Option<Verdict>>>) -> Remote {
+    pub(super) fn new(ctx: Context, verdict: Rc<Writer<Option<Verdict>>>) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
         let (replayed, diverged, archive, branch, bridge) = Default::default();
         Remote {
-            problem: ctx.status.work.field_writer(|it| &mut it.remote_problem),
+            problem: ctx.status.remote_problem.writer(),
             verdict,
             ctx,
             applied,

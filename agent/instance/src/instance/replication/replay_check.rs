@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps the status current. Never ends.
 pub(crate) async fn run(ctx: Context) {
-    let topic = ctx.status.extra.replay_conflict.writer();
+    let topic = ctx.status.replay_conflict.writer();
     let mut last = None;
     let mut was_found = false;
     let mut flushed = None;

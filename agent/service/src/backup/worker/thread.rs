@@ -41,7 +41,7 @@ impl Backups {
         let agent = self.agent.clone();
         let mut configured = self.configured.subscribe();
         let start = async move {
-            if configured.wait_for(|settings| settings.backup().is_some()).await.is_ok() {
+            if configured.wait_for(|settings| settings.backup.is_some()).await.is_ok() {
                 let start = || start_thread(agent.clone(), postgres.clone(), configured.clone());
                 until_started(start, RETRY_DELAY).await;
             }

@@ -7,7 +7,7 @@ use crate::status::MemberStatus;
 use crate::store::StoreClient;
 use primacy_core::Lsn;
 use primacy_core::policy::procedure::{Restart, Stage};
-use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next_in_site};
+use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
 use primacy_core::policy::sites::Home;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -104,7 +104,7 @@ impl Chooser {
         let leader = seen.leader().unwrap_or_default();
         let sites = seen.sites(settings);
         let home = Home::of(&sites, &leader.into());
-        let step = next_in_site(&self.cluster(seen, settings, primary.first().copied(), &standbys), home);
+        let step = next(&self.cluster(seen, settings, primary.first().copied(), &standbys), home);
         let (name, stage) = match (step, seen.outdated_member()) {
             (Step::Wait(Obstacle::OnHold), _) => return Ok(Some(Stage::Complete)),
             (Step::Wait(obstacle), _) => return Err(describe(obstacle)),

@@ -47,8 +47,8 @@ impl Member<'_> {
             .context("it has no data yet; see `primacy list`")?;
         ensure!(from < to, "it runs PostgreSQL {from}, and can be upgraded only to a later major version");
         let survey = self.survey().await?;
-        if let Some(backup) = settings.backup() {
-            PgBackRest::of_member(&settings, backup).check_version(Some(to)).await?;
+        if let Some(backup) = &settings.backup {
+            PgBackRest::of_member(&settings, backup.clone()).check_version(Some(to)).await?;
         }
         let mut notes = Vec::new();
         let ignored = Vec::from_iter(upgrade.check(&survey, is_source).await?);
@@ -207,8 +207,8 @@ impl Member<'_> {
             bail!("archiving fails: {error}. Repair that first; see `primacy doctor`");
         }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
-        let is_managed = settings.backup().is_some();
-        let report = self.agent.status.extra.backup.get();
+        let is_managed = settings.backup.is_some();
+        let report = self.agent.status.backup.get();
         if is_managed && Option::as_ref(&report).is_some_and(|report| report.newest.is_some()) {
             return Ok(None);
         }

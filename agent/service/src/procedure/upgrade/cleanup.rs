@@ -135,13 +135,13 @@ async fn check_data(
 async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> {
     let settings = agent.settings.get();
     let backup =
-        settings.backup().context("the cluster has no managed backups, so take and check your own")?;
+        settings.backup.clone().context("the cluster has no managed backups, so take and check your own")?;
     let tool = PgBackRest::of_member(&settings, backup);
     let view = agent.status.view();
     let system = view.initialize.as_ref().and_then(|it| it.system).context("the cluster has no data")?;
     let recoverable = timeout(SURVEY_TIMEOUT, tool.check_recoverable(system.0, view.epoch().0)).await;
     recoverable.context("the repository has not answered")??;
-    let report = Option::clone(&agent.status.extra.backup.get()).unwrap_or_default();
+    let report = Option::clone(&agent.status.backup.get()).unwrap_or_default();
     ensure!(!report.has_page_errors, "it has pages with a wrong checksum");
     if let Some(error) = report.verifications.error {
         bail!("`primacy backup verify` must succeed, but has last failed: {error}");

@@ -102,7 +102,7 @@ async fn indexes_to_rebuild(postgres: &Postgres) -> Vec<String> {
 /// the way back.
 async fn begin_backups(agent: &Handles, to: Version) -> Option<String> {
     let settings = agent.settings.get();
-    let backup = settings.backup()?;
+    let backup = settings.backup.clone()?;
     let system = agent.status.view().initialize.as_ref()?.system?;
     let stanzas = timeout(TIME_LIMIT, PgBackRest::of_member(&settings, backup.clone()).stanzas()).await;
     let mut taken = stanzas.ok().and_then(Result::ok).unwrap_or_default();

@@ -5,6 +5,7 @@ mod processes;
 use self::processes::Agents;
 use super::init::{self, NewCluster};
 use super::join::{self, Application};
+use super::sizing::Sizing;
 use super::{Installed, Options, document, programs, service};
 use crate::host::account::Account;
 use crate::host::files;
@@ -99,7 +100,14 @@ impl Playground {
             return join::prepare(
                 &self.account,
                 options,
-                &Application { members, token, witness: false, replace: false },
+                &Application {
+                    members,
+                    token,
+                    witness: false,
+                    replace: false,
+                    sizing: Sizing::Off,
+                    site: None,
+                },
             )
             .await;
         }
@@ -110,7 +118,13 @@ impl Playground {
         init::prepare(
             &self.account,
             options,
-            NewCluster { scope: "playground".to_owned(), locale: "C".to_owned(), shared },
+            NewCluster {
+                scope: "playground".to_owned(),
+                locale: "C".to_owned(),
+                shared,
+                sizing: Sizing::Off,
+                backups: None,
+            },
         )
         .await
     }

@@ -137,7 +137,7 @@ async fn query_all_once(client: &Client, settings: &Settings) -> EtcdHealth {
     });
     // In a cluster with sites, most hosts run no etcd.
     let local =
-        settings.store.managed.as_ref().filter(|_| settings.site().is_some()).map(|it| it.client.to_string());
+        settings.store.managed.as_ref().filter(|_| settings.site.is_some()).map(|it| it.client.to_string());
     let is_spare = |answer: &&Answer| {
         !list.is_empty() && answer.status.is_err() && Some(answer.admin.endpoint().to_string()) == local
     };

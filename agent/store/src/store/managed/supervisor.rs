@@ -122,18 +122,20 @@ impl Supervisor<'_> {
     async fn add_own_site(&mut self, seen: &mut Observation) {
         let settings = &self.local.settings;
         let stored = seen.sites.of(&settings.name);
-        if seen.view.leader.is_none() || stored == settings.site() {
+        if seen.view.leader.is_none() || stored == settings.site.as_deref() {
             return;
         }
         if settings.witness
-            && let Err(error) = self.observer.publish_site(self.local.name(), settings.site()).await
+            && let Err(error) = self.observer.publish_site(self.local.name(), settings.site.as_deref()).await
         {
             tracing::debug!(%error, "could not publish this host's site; retrying");
         }
         // A new member decides whether to join etcd before its agent has published anything.
         if settings.witness || stored.is_none() && self.running.is_none() {
             seen.sites.members.remove(&settings.name);
-            seen.sites.members.extend(settings.site().map(|site| (settings.name.clone(), site.to_owned())));
+            seen.sites
+                .members
+                .extend(settings.site.as_deref().map(|site| (settings.name.clone(), site.to_owned())));
         }
     }
 
