@@ -2,16 +2,19 @@
 //! its decisions.
 
 mod stored_input;
+mod stored_options;
 
 use crate::node::Node;
 use crate::protocol::event::Event;
 use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
-use crate::types::{Config, Incarnation, Options, Time};
+use crate::types::{Config, Incarnation, LastSeen, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use stored_input::StoredInput;
+use stored_options::StoredOptions;
 
 /// One line of a journal of any release. Besides the times, at most one field is set.
 #[derive(Default, serde::Deserialize)]
@@ -25,8 +28,8 @@ pub struct Entry {
     pub start: Option<Box<Node>>,
     /// The node after the previous input. Events of that input may still follow.
     pub snapshot: Option<Box<Node>>,
-    /// An input that the node processed.
-    pub input: Option<Input>,
+    /// The input that the node processed. Up to 0.4.0, one line had both the configuration and the facts about the cluster.
+    pub inputs: Vec<Input>,
     /// An event that the node emitted.
     pub event: Option<Event>,
     /// The number of lines dropped so far because the disk was slow.
@@ -43,8 +46,8 @@ struct StoredEntry {
     node: Option<Box<Node>>,
     #[serde(alias = "message")]
     input: Option<StoredInput>,
-    config: Option<Arc<Config>>,
-    options: Options,
+    config: Option<Config>,
+    options: Option<StoredOptions>,
     #[serde(alias = "notice")]
     event: Option<Event>,
     dropped: Option<u64>,
@@ -53,10 +56,19 @@ struct StoredEntry {
 impl From<StoredEntry> for Entry {
     fn from(stored: StoredEntry) -> Entry {
         let StoredEntry { t, at, start, node, input, config, options, event, dropped } = stored;
-        let start = start.map(|start| Box::new(start.node().with_options(options.clone())));
-        let change = config.map(|config| Input::Configure(config, Some(options)));
-        let input = input.map(|stored| stored.0).or(change);
-        Entry { t, at, start, snapshot: node, input, event, dropped }
+        let mut entry = Entry { t, at, snapshot: node, event, dropped, ..Entry::default() };
+        if let Some(start) = start {
+            entry.start = Some(Box::new(start.node(options.unwrap_or_default())));
+        } else if let Some(mut config) = config {
+            if let Some(options) = options {
+                options.settings.add_to(&mut config);
+                entry.inputs.push(Input::Cluster(options.cluster));
+            }
+            entry.inputs.push(Input::Configure(Arc::new(config)));
+        } else if let Some(StoredInput(input)) = input {
+            entry.inputs.push(input);
+        }
+        entry
     }
 }
 
@@ -66,12 +78,15 @@ struct Start {
     boot: Incarnation,
     config: Config,
     saved: PersistentState,
+    last_seen: Option<LastSeen>,
 }
 
 impl Start {
     /// The node in its initial state.
-    fn node(self) -> Node {
-        Node::new(Arc::new(self.config), self.boot, self.saved)
+    fn node(mut self, options: StoredOptions) -> Node {
+        options.settings.add_to(&mut self.config);
+        Node::new(Arc::new(self.config), self.boot, self.saved, self.last_seen.or(options.last_seen))
+            .with_cluster(options.cluster)
     }
 }
 

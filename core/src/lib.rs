@@ -10,7 +10,7 @@
 //! use primacy_core::{Config, Incarnation, Input, Node, Output, Span, Time};
 //!
 //! let config = Config::new("db1".into(), Span::secs(5));
-//! let mut node = Node::new(config.into(), Incarnation(42), Default::default());
+//! let mut node = Node::new(config.into(), Incarnation(42), Default::default(), None);
 //!
 //! // A new node probes PostgreSQL and reads the store. Here both turn out to be empty.
 //! let mut next = Vec::new();

@@ -23,7 +23,7 @@ use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{Config, Epoch, Incarnation, LastSeen, Lsn, Name, OpId, Options, Time};
+use crate::types::{ClusterFacts, Config, Epoch, Incarnation, LastSeen, Lsn, Name, OpId, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -37,20 +37,24 @@ pub struct Node {
 /// Driving the state machine.
 impl Node {
     /// Creates the node of an agent that has just started. `incarnation` must be random for each start, and `persistent` is the
-    /// state found in the data directory.
-    pub fn new(config: Arc<Config>, incarnation: Incarnation, persistent: PersistentState) -> Node {
-        Node { state: State::new(config, incarnation, persistent) }
+    /// state found in the data directory. `last_seen` is the [value](Node::last_seen) that an earlier agent has kept.
+    pub fn new(
+        config: Arc<Config>,
+        incarnation: Incarnation,
+        persistent: PersistentState,
+        last_seen: Option<LastSeen>,
+    ) -> Node {
+        let mut state = State::new(config, incarnation, persistent);
+        if let Some(seen) = last_seen {
+            state.rollback.see(seen);
+        }
+        Node { state }
     }
 
-    /// Sets the [`Options`] of a node that has not handled an input yet.
+    /// Sets what a node knows about the cluster before its first input.
     #[must_use]
-    pub fn with_options(mut self, options: Options) -> Node {
-        if let Some(seen) = options.last_seen
-            && self.last_seen().is_none()
-        {
-            self.state.rollback.see(seen);
-        }
-        self.state.settings.set_options(options);
+    pub fn with_cluster(mut self, facts: ClusterFacts) -> Node {
+        self.state.settings.set_cluster(facts);
         self
     }
 
@@ -116,9 +120,9 @@ impl Node {
         self.state.config()
     }
 
-    /// The options in effect.
-    pub fn options(&self) -> &Options {
-        self.state.options()
+    /// The last [`Input::Cluster`].
+    pub fn cluster(&self) -> &ClusterFacts {
+        self.state.cluster()
     }
 
     /// The highest timeline that the node knows to be in the archive. An election that it wins begins a higher one.
@@ -141,7 +145,7 @@ impl Node {
         self.state.local.persistent()
     }
 
-    /// The value by which a later agent detects a restore of the store; see [`Options::last_seen`]. It must be durable before an
+    /// The value by which a later agent detects a restore of the store. It must be durable before an
     /// [`Op::Require`], after which other standbys may acknowledge commits. Otherwise the caller can save it in the background.
     pub fn last_seen(&self) -> Option<LastSeen> {
         self.state.rollback.last_seen()

@@ -71,7 +71,7 @@ impl Engine {
             for (host, member) in (0..).zip(&mut members).filter(|_| self == Engine::World) {
                 member.config.me = plan::member_name(seed, &plan.knobs, host, &member.config.me);
             }
-            return Run::routine(seed, plan, members, self == Engine::Driver, with_trace);
+            return Run::routine(seed, plan, &members, self == Engine::Driver, with_trace);
         }
         Run::new(seed, plan, self == Engine::Driver, with_trace).with_sites(seed)
     }

@@ -108,8 +108,8 @@ impl ReplayReport {
             self.passed_over += 1;
             return;
         };
-        if let Some(input) = line.input {
-            self.call(replay, line.t, input, number);
+        if !line.inputs.is_empty() {
+            self.call(replay, line.t, line.inputs, number);
         }
         if let Some(event) = line.event.filter(|_| replay.saw_input) {
             let emitted = replay.emitted.pop_front();
@@ -127,19 +127,22 @@ impl ReplayReport {
         }
     }
 
-    /// Replays one input, and queues the events that the journal must show next.
-    fn call(&mut self, agent: &mut AgentReplay, now: Time, input: Input, number: u64) {
+    /// Replays the inputs of one line, and queues the events that the journal must show next.
+    fn call(&mut self, agent: &mut AgentReplay, now: Time, inputs: Vec<Input>, number: u64) {
         for unmatched in agent.emitted.drain(..) {
             self.wrong.push(format!(
                 "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
             ));
         }
         agent.saw_input = true;
-        let before = agent.node.role().label();
-        let kind = input_label(&input);
-        let outputs = agent.node.step(now, input);
-        self.inputs += 1;
-        *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
+        let mut outputs = Vec::new();
+        for input in inputs {
+            let before = agent.node.role().label();
+            let kind = input_label(&input);
+            outputs.extend(agent.node.step(now, input));
+            self.inputs += 1;
+            *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
+        }
         let started = *agent.started.get_or_insert(now);
         for output in outputs {
             let Output::Event(event) = output else { continue };
@@ -222,7 +225,7 @@ mod tests {
     fn text(extra: Option<&str>) -> String {
         let mut config = Config::new("a".into(), Span::secs(5));
         config.priority = 0;
-        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default());
+        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default(), None);
         let start = json!({"at": "today", "core": CORE_VERSION, "start": {"boot": 1, "config": config, "saved": PersistentState::default()}});
         let mut lines =
             vec![json!({"t": 1, "event": Event::Stopped}).to_string(), format!("{{\"t\":3,\"in{start}")];
@@ -316,7 +319,7 @@ mod tests {
         let mut node = last.snapshot.expect("the journal ends with a snapshot");
         let config = Config { priority: 7, ..node.config().clone() };
         let change = json!({"t": 10, "config": config});
-        drop(node.step(Time(10), primacy_core::Input::Configure(Arc::new(config), None)));
+        drop(node.step(Time(10), primacy_core::Input::Configure(Arc::new(config))));
         let snapshot = json!({"at": "today", "core": CORE_VERSION, "t": 10, "node": node});
         let report = replay_text(&format!("{journal}{change}\n{snapshot}\n"));
         assert_eq!((report.inputs, report.wrong), (4, Vec::new()));

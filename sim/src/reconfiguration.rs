@@ -214,7 +214,7 @@ impl Reconfiguration {
     }
 }
 
-/// Checks one call of [`Node::reconfigure`] that turned the node `before` into `after`.
+/// Checks one [`Input::Configure`] that turned the node `before` into `after`.
 pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: Time) -> Result<(), String> {
     let me = &wanted.me;
     let never_expires =
@@ -300,12 +300,12 @@ mod tests {
     #[test]
     fn detects_ignored_configuration() {
         let old = Config::new("a".into(), Span::secs(5));
-        let before = Node::new(Arc::new(old.clone()), Incarnation(1), PersistentState::default());
+        let before = Node::new(Arc::new(old.clone()), Incarnation(1), PersistentState::default(), None);
         for change in [Change::Ttl(10_000), Change::Priority(0), Change::Failsafe(true)] {
             let (mut wanted, mut after) = (old.clone(), before.clone());
             change.apply(&mut wanted, 1_000);
             assert!(check_delivery(&before, &after, &wanted, Time(1)).is_err(), "{change}");
-            drop(after.step(Time(1), primacy_core::Input::Configure(Arc::new(wanted.clone()), None)));
+            drop(after.step(Time(1), primacy_core::Input::Configure(Arc::new(wanted.clone()))));
             assert_eq!(check_delivery(&before, &after, &wanted, Time(1)), Ok(()));
         }
     }

@@ -62,7 +62,7 @@ impl Subject {
             return self.engine.run_seed(seed, self.length_ms, with_trace);
         };
         let plan = plan::for_members(seed, self.length_ms, members).current();
-        let outcome = run::finish(Run::routine(seed, &plan, members.clone(), false, with_trace));
+        let outcome = run::finish(Run::routine(seed, &plan, members, false, with_trace));
         (plan, outcome)
     }
 
@@ -73,7 +73,7 @@ impl Subject {
             None => shrink::shrink(self.engine, seed, self.length_ms),
             Some(members) => {
                 let run = |plan: &Plan, with_trace| {
-                    run::finish(Run::routine(seed, plan, members.clone(), false, with_trace))
+                    run::finish(Run::routine(seed, plan, members, false, with_trace))
                 };
                 shrink::shrink_tree(
                     plan::for_members(seed, self.length_ms, members),
@@ -99,7 +99,7 @@ impl Subject {
         let Some(members) = &self.members else {
             return picture::write(path, self.engine, seed, plan, &replay);
         };
-        let mut run = Run::routine(seed, plan, members.clone(), false, false);
+        let mut run = Run::routine(seed, plan, members, false, false);
         run.film = Some(Recording::default());
         picture::write_recording(path, &run::finish(run).film.unwrap_or_default(), seed, plan, &replay)
     }

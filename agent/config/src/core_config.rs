@@ -28,7 +28,7 @@ const RETRY_SECONDS_MIN: u64 = 3;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The settings of the failover protocol for the member `name`.
-pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
+pub fn config(name: &str, file: &raw::File, document: &Value, errors: &mut Errors) -> Config {
     let mut core = from_dynamic(name, &file.bootstrap.dcs, &file.tags, errors);
     core.rewind = file.postgresql.use_pg_rewind.unwrap_or(file.bootstrap.dcs.postgresql.use_pg_rewind());
     if let Some(text) = &file.primacy.health_age {
@@ -38,11 +38,16 @@ pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
         core.suspect_after = SUSPECT_AFTER;
     }
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), errors);
+    core.retry_timeout = retry_timeout(&file.bootstrap.dcs);
+    core.crash_failover = crash_failover(&file.bootstrap.dcs, file.primacy.early_failover);
+    core.suspend_timeout = suspend_timeout(document, errors);
+    // The leader's keys expire after `ttl`, and only then are routes empty.
+    core.cut_off_timeout = Some(core.ttl + Span::secs(20));
     core
 }
 
-/// The value of [`Options::suspend_timeout`](primacy_core::Options::suspend_timeout), from `primacy.suspend_timeout`.
-pub fn suspend_timeout(document: &Value, errors: &mut Errors) -> Option<Span> {
+/// The value of [`Config::suspend_timeout`](primacy_core::Config::suspend_timeout), from `primacy.suspend_timeout`.
+fn suspend_timeout(document: &Value, errors: &mut Errors) -> Option<Span> {
     let text = match &document["primacy"]["suspend_timeout"] {
         Value::Null => return Some(SUSPEND_TIMEOUT),
         Value::String(text) => text.clone(),
@@ -57,13 +62,13 @@ pub fn suspend_timeout(document: &Value, errors: &mut Errors) -> Option<Span> {
     (!given.is_zero()).then(|| Span::secs(given.as_secs()))
 }
 
-/// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
-pub fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
+/// The value of [`Config::retry_timeout`](primacy_core::Config::retry_timeout).
+fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
     dcs.retry_timeout.map(|seconds| Span::secs(seconds.clamp(RETRY_SECONDS_MIN, TTL_SECONDS_MAX)))
 }
 
 /// Whether a failover may replace crash recovery. A configured start timeout states how long to wait for the recovery.
-pub fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
+fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
     early_failover.unwrap_or(true) && dcs.primary_start_timeout.or(dcs.master_start_timeout).is_none()
 }
 

@@ -91,7 +91,7 @@ impl ExternalIo for World {
         when(|| self.command.borrow_mut().take())
     }
     async fn next_input(&self) -> Input {
-        Input::Configure(when(|| self.config.borrow_mut().take()).await, None)
+        Input::Configure(when(|| self.config.borrow_mut().take()).await)
     }
     async fn ask_peer(&self, _: Inquiry) -> Answer {
         Answer::Unknown
@@ -117,7 +117,7 @@ impl World {
     /// Starts the driver and advances it until the initial probe and store read are in flight.
     fn started<'a>(&'a self) -> Pin<Box<dyn Future<Output = Exit> + 'a>> {
         let config = Arc::new(Config::new("a".into(), Span::secs(5)));
-        let node = Node::new(config, Incarnation(1), PersistentState::default());
+        let node = Node::new(config, Incarnation(1), PersistentState::default(), None);
         let mut running = Box::pin(run(node, self, self, self, self));
         step(running.as_mut());
         self.at(Time(1));

@@ -140,7 +140,7 @@ mod tests {
     /// snapshot at 09:00.
     fn journal() -> String {
         let config = Config::new("a".into(), Span::secs(5));
-        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default());
+        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default(), None);
         let start = json!({"boot": 1, "config": config, "saved": PersistentState::default()});
         let mut lines = vec![json!({"at": "2026-12-21T08:00:00.000000+00:00", "start": start})];
         let foreign = json!({"instance": {"foreign": "not_postgres"}, "saved": PersistentState::default()});

@@ -28,7 +28,7 @@ use primacy_core::output::Reply;
 use primacy_core::status::ServiceRole;
 use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, Config, Event, Input, Node, Options, RequestId, Time};
+use primacy_core::{ClusterFacts, Command, Event, Input, Node, RequestId, Time};
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
 use serde_json::json;
@@ -109,10 +109,8 @@ pub(super) struct AgentIo {
     /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous
     /// state meanwhile.
     resuming: Cell<bool>,
-    /// The configuration that was last passed to the node.
-    last_config: RefCell<Arc<Config>>,
-    /// Notified when the node's options no longer match the store.
-    options_outdated: Notify,
+    /// Notified when the node's facts about the cluster no longer match the store.
+    facts_outdated: Notify,
 }
 
 impl AgentIo {
@@ -130,8 +128,7 @@ impl AgentIo {
         let live = settings.clone();
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
-            last_config: RefCell::new(Arc::new(settings.get().core.clone())),
-            options_outdated: Notify::new(),
+            facts_outdated: Notify::new(),
             callbacks: Callbacks::start(
                 command_for,
                 &settings.get().scope,
@@ -209,9 +206,9 @@ impl AgentIo {
             && last.status == node.status(now)
     }
 
-    /// The options that `node` should have now.
-    fn options(&self, node: Option<&Node>) -> Options {
-        cluster_mode::options(&self.settings.get(), &self.directory, node)
+    /// What `node` should know about the cluster now.
+    fn cluster_facts(&self, node: Option<&Node>) -> ClusterFacts {
+        cluster_mode::facts(&self.settings.get(), &self.directory, node)
     }
 
     /// The note with this member's site, unless it has never had one.
@@ -236,8 +233,8 @@ impl AgentIo {
         }
         self.status.node_changed.send_replace(());
 
-        if self.options(Some(node)) != *node.options() {
-            self.options_outdated.notify_one();
+        if self.cluster_facts(Some(node)) != *node.cluster() {
+            self.facts_outdated.notify_one();
         }
         let status = node.status(now);
         let is_settled = status.needs_operator.is_none() && !self.resuming.get();
@@ -340,7 +337,7 @@ impl ExternalIo for AgentIo {
             self.unreported.set(None);
         }
         let is_standby = |node: &Node| {
-            node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
+            node.cluster().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
         let is_standby = self.status.node_is(is_standby);
         let message = if is_standby && let Some(message) = event.standby_cluster_message() {
@@ -413,14 +410,13 @@ impl ExternalIo for AgentIo {
         tokio::select! {
             biased;
             change = receive(&self.config_changes) => {
-                self.last_config.replace(change.config);
                 self.applied.set(Some(change.applied));
+                Input::Configure(change.config)
             }
-            Some(message) = self.status.next_message() => return message,
-            () = self.backlog_changed.notified() => return Input::ReplayBacklog(self.backlog.get()),
-            () = self.options_outdated.notified() => {}
+            Some(input) = self.status.next_message() => input,
+            () = self.backlog_changed.notified() => Input::ReplayBacklog(self.backlog.get()),
+            () = self.facts_outdated.notified() => Input::Cluster(self.cluster_facts(self.status.node().as_deref())),
         }
-        Input::Configure(self.last_config.borrow().clone(), Some(self.options(self.status.node().as_deref())))
     }
 }
 

@@ -292,14 +292,13 @@ fn create_node(
     let incarnation = Incarnation(random::nonzero_u64()?);
     let state = instance.persistent_state()?;
     let config = Arc::new(settings.core.clone());
-    let mut options = settings.options();
-    options.last_seen = instance.last_seen();
+    let node = Node::new(config, incarnation, state, instance.last_seen())
+        .with_cluster(super::cluster_mode::initial_facts(settings));
     let path = run_dir.join("journal.jsonl");
-    let journal = Journal::open(&path, &config, &options, incarnation, &state);
+    let journal = Journal::open(&path, &node, incarnation);
     if let Err(error) = &journal {
         let path = path.display();
         tracing::warn!(%path, %error, "could not open the journal; primacy explain will not cover this run");
     }
-    let node = Node::new(config, incarnation, state).with_options(options);
     Ok((node, journal.ok()))
 }

@@ -170,7 +170,7 @@ pub(crate) fn advance_leader_change(state: &mut State, out: &mut Outputs) {
         state.requests.end_leader_change();
         if reply == Reply::Unknown
             && change.accepted_loss.is_none()
-            && state.options().cut_off_timeout.is_some()
+            && state.config().cut_off_timeout.is_some()
         {
             state.cut_off.abandon(state.store.revision(&Key::Switchover));
         }

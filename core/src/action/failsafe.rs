@@ -33,7 +33,7 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Outputs) {
     }
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
         if !was_active {
-            state.lease.set_failsafe_began(state.options().retry_timeout.map(|_| out.now));
+            state.lease.set_failsafe_began(state.config().retry_timeout.map(|_| out.now));
             out.emit(Event::EnteredFailsafe);
         }
         fencing::arm(state, out);

@@ -28,7 +28,7 @@ pub(crate) fn begin(state: &mut State, out: &mut Outputs, claim: &Claim) {
     state.health.note_healthy(out.now, state.settings.config());
     state.replication.restart_grace_period(out.now);
     let was_handed_over = claim.kind == ClaimKind::Takeover(Eligibility::HandedOver);
-    state.remote_standbys.begin_lease(was_handed_over && state.options().sites.is_some());
+    state.remote_standbys.begin_lease(was_handed_over && state.cluster().sites.is_some());
     fencing::arm(state, out);
 }
 

@@ -46,7 +46,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         state.replication.note_streaming(followers.keys(), now);
     }
     let is_primary = matches!(observation.instance, Instance::Primary { .. });
-    if is_primary && state.options().suspend_timeout.is_some() && !replication::is_synchronous(state) {
+    if is_primary && state.config().suspend_timeout.is_some() && !replication::is_synchronous(state) {
         let has_flushed = standbys_advance(state.instance(), &observation.instance);
         state.replication.note_probe(now, has_flushed);
     }

@@ -16,7 +16,7 @@ const PROBE_INTERVAL: Span = Span::millis(300);
 
 /// Begins, continues or ends the wait. This precedes the role's step, which chooses the synchronous standbys.
 pub(crate) fn update(state: &mut State, out: &mut Outputs) {
-    if state.options().sites.is_none() {
+    if state.cluster().sites.is_none() {
         return state.remote_standbys.end_wait();
     }
     let missing: Vec<Name> = remote_standbys::missing(state).into_iter().cloned().collect();

@@ -19,7 +19,7 @@ pub(crate) fn update(state: &mut State, out: &mut Outputs, kill_deadline: Time) 
     if out.now < kill_deadline {
         return before_deadline(state, out);
     }
-    let (Some(timeout), Some(epoch)) = (state.options().suspend_timeout, state.lease.epoch()) else {
+    let (Some(timeout), Some(epoch)) = (state.config().suspend_timeout, state.lease.epoch()) else {
         return false;
     };
     let until = state.lease.suspended_until().unwrap_or(kill_deadline + timeout);
@@ -37,7 +37,7 @@ pub(crate) fn update(state: &mut State, out: &mut Outputs, kill_deadline: Time) 
 fn before_deadline(state: &mut State, out: &mut Outputs) -> bool {
     if let Some(until) = state.lease.suspended_until() {
         out.emit(Event::PrimaryResumed);
-        let since = until - state.options().suspend_timeout.unwrap_or_default();
+        let since = until - state.config().suspend_timeout.unwrap_or_default();
         state.health.skip_suspension(since, out.now, state.settings.config());
         state.lease.set_disturbance(Some(Disturbance::LeaseEnds));
     }
@@ -70,7 +70,7 @@ fn may_suspend(state: &State) -> bool {
         None | Some(Op::Probe | Op::Require(_) | Op::FinishPromotion | Op::Checkpoint)
     );
     let is_wanted = !state.requests.is_exiting() && !procedure::is_held(state);
-    state.options().suspend_timeout.is_some()
+    state.config().suspend_timeout.is_some()
         && is_active
         && is_guarded
         && may_run

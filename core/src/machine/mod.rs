@@ -87,12 +87,8 @@ fn apply(state: &mut State, out: &mut Outputs, input: Input) {
         Input::Found(finding) => state.host.note_finding(finding),
         Input::Release(release) => state.cut_off.set_release(Some(release)),
         Input::RunningMembers(names) => state.requests.set_running_members(names),
-        Input::Configure(config, options) => {
-            if let Some(options) = options {
-                state.settings.set_options(options);
-            }
-            reconfigure::apply(state, out.now, &config);
-        }
+        Input::Configure(config) => reconfigure::apply(state, out.now, &config),
+        Input::Cluster(facts) => state.settings.set_cluster(facts),
     }
 }
 

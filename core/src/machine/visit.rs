@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     let turns = election_turns(state);
     let synchronous = replication::is_synchronous(state);
-    let suspends = state.options().suspend_timeout.is_some();
+    let suspends = state.config().suspend_timeout.is_some();
     state.settings.visit(visitor);
     let config = state.settings.config();
     // A claim or heartbeat that is older than this no longer yields a usable lease.

@@ -62,9 +62,11 @@ pub enum Standbys {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Finding {
-    /// The range for [`Options::commit_free_wal`](crate::Options::commit_free_wal).
+    /// A range of [kept WAL](crate::rebuild::KeptWal) that the caller has read completely without finding a committed or prepared
+    /// transaction. The node discards it without an operator's consent. If the node does not know where the range begins, the caller
+    /// must have verified that the leader has all earlier WAL.
     CommitFreeWal(Position, Position),
-    /// The timeline for [`Options::archived_timeline`](crate::Options::archived_timeline).
+    /// The highest timeline that this member has found in the archive. An election that it wins begins a higher one.
     ArchivedTimeline(Epoch),
     /// Whether a request for the demotion of the cluster is still to be stored. The node then stays out of elections.
     DemotionPending(bool),

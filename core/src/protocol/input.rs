@@ -6,7 +6,7 @@ use super::instance::Observation;
 use super::operation::OperationResult;
 use super::peer::Release;
 use super::transaction::{Response, WatchEvent};
-use crate::types::{Config, DataDirId, Epoch, Lsn, Name, Nonce, OpId, Options, RequestId, Span, Time};
+use crate::types::{ClusterFacts, Config, DataDirId, Epoch, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -32,12 +32,14 @@ pub enum Input {
     /// A command from an operator or from another member.
     #[cfg_attr(feature = "serde", serde(rename = "operator"))]
     Command(RequestId, Command),
-    /// New settings. Without options, the node keeps those that it has.
+    /// New settings.
     ///
     /// The configuration must be [valid](Config::validate). Its `me`, `machine` and `paused` fields are ignored. All other settings
     /// apply at once, except that a leader defers the lease timings (`ttl`, `drift`, `stop_budget`, `heartbeat_interval`, `store_timeout`,
     /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
-    Configure(Arc<Config>, Option<Options>),
+    Configure(Arc<Config>),
+    /// What the agent now knows about the cluster.
+    Cluster(ClusterFacts),
     /// The result of an [`Output::Ask`](crate::Output::Ask). It is ignored if the inquiry is no longer open.
     Answer(OpId, Answer),
     /// The bytes of WAL that the standby has received but not replayed. Changes below

@@ -23,7 +23,7 @@ pub(crate) fn examinable_end(state: &State, now: Time) -> Option<Position> {
     let undisturbed =
         state.operations.is_idle() && !state.maintenance.is_requested() && !state.requests.is_restarting();
     let has_standbys = Crash::new(u64::MAX, false).may_fail_over(state.store.quorum()?);
-    if state.options().crash_failover && leads && undisturbed && has_standbys {
+    if state.config().crash_failover && leads && undisturbed && has_standbys {
         Some(data.position)
     } else {
         None

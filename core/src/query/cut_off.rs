@@ -24,7 +24,7 @@ pub(crate) fn lifetime(state: &State) -> Span {
 
 /// When the next test write or query is due.
 pub(crate) fn next_round(state: &State) -> Option<Time> {
-    if state.options().cut_off_timeout.is_none()
+    if state.config().cut_off_timeout.is_none()
         || !state.config().failsafe
         || state.store.is_standby_cluster()
     {
@@ -70,7 +70,7 @@ pub(crate) fn seeks_target(state: &State) -> bool {
 /// The standby to hand over to now. It must have the WAL that existed at the previous query, which rules out a stalled stream
 /// but not heavy writes. The shutdown sends it the rest.
 pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
-    let timeout = state.options().cut_off_timeout?;
+    let timeout = state.config().cut_off_timeout?;
     if !seeks_target(state) {
         return None;
     }

@@ -42,8 +42,7 @@ pub(crate) fn leader_wait(state: &State) -> Span {
 /// been cut off or paused as well, and is then about to renew its lease. An election in the store is too short to count.
 pub(crate) fn has_shared_disturbance(state: &State, now: Time, sent: Time, was_stale: bool) -> bool {
     let Some(record) = state.store.lease_record() else { return false };
-    if state.options().suspend_timeout.is_none() || record.holder == *state.me() || record.released.is_some()
-    {
+    if state.config().suspend_timeout.is_none() || record.holder == *state.me() || record.released.is_some() {
         return false;
     }
     let config = state.config();
@@ -85,7 +84,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     }
     // A leader names an unlisted successor only if it has left that member out because of its site.
     let is_named = record.released.as_ref().is_some_and(|released| released.to.as_ref() == Some(state.me()));
-    let is_left_out = is_named && active.leader != *state.me() && state.options().sites.is_some();
+    let is_left_out = is_named && active.leader != *state.me() && state.cluster().sites.is_some();
     if (listed || is_left_out)
         && let Some(from) = handover_time(state, record, data.position)
     {
@@ -253,7 +252,7 @@ fn seal_time(state: &State, record: &LeaseRecord) -> Time {
     let expired = failover_time(state, record);
     // The old primary must be fenced before the store describes a standby cluster.
     match early_failover::start_time(state, record) {
-        Some(early) if !state.options().standby_cluster => early.min(expired),
+        Some(early) if !state.cluster().standby_cluster => early.min(expired),
         Some(_) | None => expired,
     }
 }

@@ -85,7 +85,7 @@ pub(crate) fn entry_without_grants(state: &State) -> Option<Time> {
 /// that interval, so that no request is sent in normal operation.
 pub(crate) fn request_interval(state: &State, heartbeat_interval: Span) -> Span {
     let interval = Span(heartbeat_interval.0 * 5 / 4);
-    match state.options().retry_timeout {
+    match state.config().retry_timeout {
         Some(limit) if is_active(state) => interval.min(limit),
         Some(_) | None => interval,
     }
@@ -94,7 +94,7 @@ pub(crate) fn request_interval(state: &State, heartbeat_interval: Span) -> Span 
 /// The time at which a leader in failsafe mode demotes itself, because the renewal of a grant that it needs has been failing for
 /// `retry_timeout`. This limits the writes that an isolated primary accepts and that a failover may discard.
 pub(crate) fn retry_deadline(state: &State) -> Option<Time> {
-    let timeout = state.options().retry_timeout?;
+    let timeout = state.config().retry_timeout?;
     if !is_active(state) || !state.lease.has_unconfirmed() {
         return None;
     }

@@ -82,8 +82,7 @@ pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
         _ => return None,
     };
     let is_examined = |(from, end)| end == wal.end && wal.from.is_none_or(|known| known == from);
-    let has_no_commit =
-        state.host.findings().commit_free_wal.or(state.options().commit_free_wal).is_some_and(is_examined);
+    let has_no_commit = state.host.findings().commit_free_wal.is_some_and(is_examined);
     if !has_no_commit && !is_reclone_due(state, now) { Some(wal) } else { None }
 }
 

@@ -11,7 +11,7 @@ use core::cmp::Reverse;
 
 /// The sites as seen from `leader`, if they affect its choice of synchronous standbys.
 pub(crate) fn home_of<'a>(state: &'a State, leader: &Name) -> Option<Home<'a>> {
-    let sites = state.options().sites.as_deref()?;
+    let sites = state.cluster().sites.as_deref()?;
     Home::of(sites, leader).filter(|home| home.mode() != CrossSite::Any && state.config().acks > 0)
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn own_home(state: &State) -> Option<Home<'_>> {
 
 /// Whether a member is in the site of the last active leader. Such a successor is preferred in every mode.
 pub(crate) fn is_beside_leader(state: &State, name: &Name) -> bool {
-    let Some(sites) = state.options().sites.as_deref() else { return false };
+    let Some(sites) = state.cluster().sites.as_deref() else { return false };
     let home = state.store.quorum_record().and_then(|record| Home::of(sites, &record.leader));
     home.is_some_and(|home| home.is_local(name))
 }

@@ -17,7 +17,7 @@ const RECORDS_MAX: usize = 50;
 /// member's file, must not reverse that change.
 fn is_confirmed(state: &State) -> bool {
     let revision = state.store.revision(&Key::Initialize);
-    revision != Revision(0) && state.options().standby_cluster_as_of == revision
+    revision != Revision(0) && state.cluster().standby_cluster_as_of == revision
 }
 
 /// Whether a primary cluster is to become a standby cluster.
@@ -27,20 +27,19 @@ pub(crate) fn wants_demotion(state: &State) -> bool {
 
 /// Whether this member must stay out of elections, because it cannot tell yet whether the winner may be promoted.
 pub(crate) fn awaits_confirmation(state: &State) -> bool {
-    let options = state.options();
+    let facts = state.cluster();
     let found = state.host.findings();
-    let awaits_demotion =
-        found.is_demotion_pending || found.is_other_site_promoted && !options.standby_cluster;
-    options.awaits_configuration || awaits_demotion || is_configured_only(state) && !is_confirmed(state)
+    let awaits_demotion = found.is_demotion_pending || found.is_other_site_promoted && !facts.standby_cluster;
+    facts.awaits_configuration || awaits_demotion || is_configured_only(state) && !is_confirmed(state)
 }
 
 fn is_configured_only(state: &State) -> bool {
-    state.options().standby_cluster && !state.store.is_standby_cluster()
+    state.cluster().standby_cluster && !state.store.is_standby_cluster()
 }
 
 /// Whether this standby leader is to promote its cluster. Maintenance mode defers that.
 pub(crate) fn wants_promotion(state: &State) -> bool {
-    let wanted = !state.options().standby_cluster && is_confirmed(state);
+    let wanted = !state.cluster().standby_cluster && is_confirmed(state);
     state.lease.is_standby() && wanted && !state.maintenance.is_requested()
 }
 
@@ -58,18 +57,18 @@ pub(crate) fn is_rewind_due(state: &State) -> bool {
     };
     let allowed =
         state.config().rewind && !state.local.is_unrewindable() && !state.maintenance.is_requested();
-    source.as_str() == REMOTE && allowed && state.options().standby_cluster && state.operations.is_idle()
+    source.as_str() == REMOTE && allowed && state.cluster().standby_cluster && state.operations.is_idle()
 }
 
 /// Whether this member is to start a standby cluster in a scope that has never had a leader.
 pub(crate) fn may_create(state: &State) -> bool {
     let is_new = state.store.view().highest_epoch() == Epoch(0) && state.local.highest_epoch() == Epoch(0);
-    state.options().standby_cluster && is_new
+    state.cluster().standby_cluster && is_new
 }
 
 /// The operation that gives a new cluster its first data directory.
 pub(crate) fn first_operation(state: &State) -> Op {
-    if state.options().standby_cluster { Op::Clone(REMOTE.into()) } else { Op::Initdb }
+    if state.cluster().standby_cluster { Op::Clone(REMOTE.into()) } else { Op::Initdb }
 }
 
 /// Whether this is the only member that the standby cluster has had. No other copy can be better than a clone of the upstream then.

@@ -121,7 +121,7 @@ fn is_unmanaged(state: &State) -> bool {
         && state.store.lease_record().is_none()
         && state.store.view().epochs.is_empty();
     // A standby cluster needs no adoption, because it never writes to the data.
-    let starts_standby_cluster = state.options().standby_cluster && state.local.is_stopped();
+    let starts_standby_cluster = state.cluster().standby_cluster && state.local.is_stopped();
     unmarked
         && no_cluster
         && !starts_standby_cluster

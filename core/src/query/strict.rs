@@ -25,19 +25,19 @@ pub(crate) fn is_due(state: &State, records: &[Record]) -> bool {
     if !has_standbys && !state.is_strict() {
         return false;
     }
-    let options = state.options();
+    let facts = state.cluster();
     let acknowledging = members(state).filter(|member| member.may_acknowledge());
     let mut names: Vec<_> = acknowledging.map(|member| &member.name).collect();
-    names.retain(|name| !options.delayed_members.contains(*name));
+    names.retain(|name| !facts.delayed_members.contains(*name));
     if !state.is_strict() {
-        names.retain(|name| !options.absent_members.contains(*name));
+        names.retain(|name| !facts.absent_members.contains(*name));
     }
-    strict::tolerates_one_failure(&names, config.acks, options.sites.as_deref())
+    strict::tolerates_one_failure(&names, config.acks, facts.sites.as_deref())
 }
 
 fn members(state: &State) -> impl Iterator<Item = &Member> {
     let all = state.store.view().members.values().map(|member| &**member);
-    all.filter(|member| !state.options().detached_members.contains(&member.name))
+    all.filter(|member| !state.cluster().detached_members.contains(&member.name))
 }
 
 /// Whether this primary acknowledges commits without any standby, although it is configured to wait for one and the cluster has one.

@@ -29,7 +29,7 @@ pub(crate) mod store;
 pub(crate) mod version;
 
 use crate::protocol::instance::{Instance, PersistentState};
-use crate::types::{Config, Epoch, Incarnation, Name, Options};
+use crate::types::{ClusterFacts, Config, Epoch, Incarnation, Name};
 use alloc::sync::Arc;
 
 /// All components of one node.
@@ -111,13 +111,13 @@ impl State {
         self.settings.config()
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        self.settings.options()
+    pub(crate) fn cluster(&self) -> &ClusterFacts {
+        self.settings.cluster()
     }
 
     /// The highest timeline that this member has found in the archive.
     pub(crate) fn archived_timeline(&self) -> Epoch {
-        self.options().archived_timeline.max(self.host.findings().archived_timeline)
+        self.host.findings().archived_timeline
     }
 
     /// Whether strict mode is in effect.

@@ -2,7 +2,7 @@
 
 use crate::protocol::records::Key;
 use crate::protocol::visitor::StateVisitor;
-use crate::types::{Config, Options, Span, Time};
+use crate::types::{ClusterFacts, Config, Span, Time};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
@@ -12,8 +12,11 @@ pub(crate) struct Settings {
     config: Arc<Config>,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Changes::is_empty"))]
     config_changes: Changes,
-    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Options::is_default"))]
-    options: Options,
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, rename = "options", skip_serializing_if = "ClusterFacts::is_default")
+    )]
+    cluster: ClusterFacts,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     adjustments: Option<Box<Adjustments>>,
 }
@@ -56,17 +59,17 @@ impl Settings {
         Settings {
             config,
             config_changes: Changes::default(),
-            options: Options::default(),
+            cluster: ClusterFacts::default(),
             adjustments: None,
         }
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.options
+    pub(crate) fn cluster(&self) -> &ClusterFacts {
+        &self.cluster
     }
 
-    pub(crate) fn set_options(&mut self, options: Options) {
-        self.options = options;
+    pub(crate) fn set_cluster(&mut self, cluster: ClusterFacts) {
+        self.cluster = cluster;
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -138,8 +141,8 @@ impl Settings {
     }
 
     pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
-        if self.options.standby_cluster_as_of.0 > 0 {
-            visitor.revision(&Key::Initialize, &mut self.options.standby_cluster_as_of);
+        if self.cluster.standby_cluster_as_of.0 > 0 {
+            visitor.revision(&Key::Initialize, &mut self.cluster.standby_cluster_as_of);
         }
         let changes = &mut self.config_changes;
         if let Some(changed) = &mut changes.ttl_changed_at {

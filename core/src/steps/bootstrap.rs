@@ -27,7 +27,7 @@ pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
         Instance::Absent => operation::start(state, out, standby_cluster::first_operation(state)),
         Instance::Incomplete => operation::start(state, out, Op::Quarantine),
         Instance::Unknown => operation::start(state, out, Op::Probe),
-        Instance::Stopped { .. } if state.options().standby_cluster => return Some(Role::Standby),
+        Instance::Stopped { .. } if state.cluster().standby_cluster => return Some(Role::Standby),
         Instance::Stopped { .. } => return claiming::begin(state, out, ClaimKind::First),
         Instance::Foreign(_) | Instance::Standby { .. } | Instance::Primary { .. } => {
             return Some(Role::Standby);
@@ -50,8 +50,7 @@ fn renew_claim(state: &mut State, out: &mut Outputs) {
 
 /// When the claim is renewed next. The claim for an `initdb` never is, so that another member replaces one that hangs.
 fn renewal_time(state: &State) -> Option<Time> {
-    let options = state.options();
-    if options.bootstrap_from_backup || options.standby_cluster {
+    if state.config().bootstrap_from_backup || state.cluster().standby_cluster {
         Some(state.store.changed_at() + state.config().ttl)
     } else {
         None

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 /// Sends a claim and returns the role that awaits its outcome; `None` if no claim can be sent now.
 pub(super) fn begin(state: &mut State, out: &mut Outputs, kind: ClaimKind) -> Option<Role> {
     let standby = match kind {
-        ClaimKind::First => state.options().standby_cluster,
+        ClaimKind::First => state.cluster().standby_cluster,
         ClaimKind::Resume => state.store.is_standby_cluster(),
         ClaimKind::Takeover(_) => state.store.is_standby_cluster() || standby_cluster::wants_demotion(state),
     };
@@ -118,7 +118,7 @@ fn new_timeline(state: &State, kind: ClaimKind, lease: LeaseKind, own: Epoch) ->
         return highest_used_epoch(state, Epoch(own.0.saturating_sub(1))).next();
     }
     let used = highest_used_epoch(state, own).max(state.archived_timeline());
-    let skipped = if lease == LeaseKind::Primary { 0 } else { state.options().timelines_to_skip };
+    let skipped = if lease == LeaseKind::Primary { 0 } else { state.config().timelines_to_skip };
     Epoch(used.0.saturating_add(skipped)).next()
 }
 
@@ -188,7 +188,7 @@ fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
     let quorum = rules::standby_cluster::quorum_record(view, state.me(), state.local.data_dir());
     let mut records = vec![Record::Quorum(QuorumRecord { epoch, ..quorum })];
     if state.store.is_standby_cluster() != (claim.lease == LeaseKind::Standby) {
-        // The new revision of this record outdates every member's configuration; see `Options::standby_cluster_as_of`.
+        // The new revision of this record outdates every member's configuration; see `ClusterFacts::standby_cluster_as_of`.
         let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
         let system = system.or(state.local.data().map(|data| data.system));
         let by = state.me().clone();

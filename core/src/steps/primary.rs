@@ -267,7 +267,7 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
         && health::has_listed_successor(state)
     {
         timers.add(deadline, Timer::Health);
-        if state.options().suspend_timeout.is_some() {
+        if state.config().suspend_timeout.is_some() {
             // A pause of the host that ends near the deadline makes this timer late, and so is noticed.
             timers.add(deadline - PROBE_GRACE, Timer::Health);
         }

@@ -278,7 +278,7 @@ fn start_election_if_due(state: &mut State, out: &mut Outputs) -> Option<Role> {
         Eligibility::Listed | Eligibility::Sealed | Eligibility::Consented => {
             report_election_cause(state, out);
             report_lost_wal(state, out);
-            if state.options().suspend_timeout.is_some() {
+            if state.config().suspend_timeout.is_some() {
                 // A leader that is back answers while the WAL sources are being closed, which cancels an early failover.
                 action::inquiry::restart_probe(state, out.now);
             }

@@ -69,7 +69,7 @@ fn obtain_data(state: &mut State, out: &mut Outputs) -> Option<Role> {
 fn may_restore_without_leader(state: &State) -> bool {
     let is_current =
         state.store.epoch() >= state.local.highest_epoch() && state.store.reported_rollback().is_none();
-    state.options().clone_without_leader && is_current && state.store.quorum_record().is_some()
+    state.config().clone_without_leader && is_current && state.store.quorum_record().is_some()
 }
 
 fn claim_bootstrap(state: &mut State, out: &mut Outputs) -> Option<Role> {

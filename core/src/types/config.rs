@@ -107,6 +107,31 @@ pub struct Config {
     /// [`Command::Pause`](crate::Command::Pause).
     #[cfg_attr(feature = "serde", serde(default))]
     pub paused: bool,
+    /// The number of timelines that the promotion of a standby cluster leaves to the other site; see
+    /// [`timelines_to_skip`](crate::policy::standby_cluster::timelines_to_skip).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub timelines_to_skip: u32,
+    /// The member can create its data directory from a backup while the cluster has no running leader.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub clone_without_leader: bool,
+    /// A new cluster is restored from a backup. That can take hours, so the member keeps renewing its bootstrap claim.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub bootstrap_from_backup: bool,
+    /// In failsafe mode, how long the renewal of a needed grant may fail before the leader demotes itself. Without this limit the
+    /// leader keeps trying until its lease ends.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub retry_timeout: Option<Span>,
+    /// A failover may [replace crash recovery](crate::policy::crash).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub crash_failover: bool,
+    /// A primary in failsafe mode hands over once its standbys have been able to write to the store for this long.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub cut_off_timeout: Option<Span>,
+    /// A primary whose lease ends is suspended for at most this long instead of killed, and resumes if the lease is renewed in the same
+    /// epoch. A standby that has been cut off from the store gives a living leader time for that. The caller must perform
+    /// [`Output::Suspend`](crate::Output::Suspend).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub suspend_timeout: Option<Span>,
 }
 
 /// The value of `synchronous_mode_strict`. [`View::is_strict`](crate::store::View::is_strict) tells its present effect.
@@ -217,6 +242,13 @@ impl Config {
             failsafe: false,
             forget_after: Span::ZERO,
             paused: false,
+            timelines_to_skip: 0,
+            clone_without_leader: false,
+            bootstrap_from_backup: false,
+            retry_timeout: None,
+            crash_failover: false,
+            cut_off_timeout: None,
+            suspend_timeout: None,
         }
     }
 

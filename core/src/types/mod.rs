@@ -1,11 +1,13 @@
 //! Identifiers, time and configuration.
 
+mod cluster_facts;
 mod config;
 mod ids;
-mod options;
+mod last_seen;
 mod sites;
 mod time;
 
+pub use cluster_facts::ClusterFacts;
 #[cfg(feature = "serde")]
 pub(crate) use config::default_priority;
 pub use config::{Config, ConfigError, Strict};
@@ -14,6 +16,6 @@ pub(crate) use ids::epoch_map;
 pub use ids::{
     DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
 };
-pub use options::{LastSeen, Options};
+pub use last_seen::LastSeen;
 pub use sites::{CrossSite, Sites};
 pub use time::{FOREVER, NEVER, Span, Time};

@@ -46,7 +46,7 @@ fn a_primary_with_one_possible_standby_commits_alone_and_says_so() {
 #[test]
 fn removing_a_member_ends_strict_mode() {
     let a = without_standbys(promoted(automatic()));
-    let mut a = a.with_options(|options| options.detached_members = ["b".into(), "c".into()].into());
+    let mut a = a.with_cluster(|facts| facts.detached_members = ["b".into(), "c".into()].into());
     next_heartbeat(&mut a);
     assert_eq!(a.postgres, sync_primary(100, &[], SyncStandbys::default()));
     assert!(!a.node.status(a.now).commits_alone, "a single member has no standby to miss");
@@ -54,7 +54,7 @@ fn removing_a_member_ends_strict_mode() {
 
 #[test]
 fn a_delayed_standby_is_no_spare() {
-    let a = promoted(automatic()).with_options(|options| options.delayed_members = ["c".into()].into());
+    let a = promoted(automatic()).with_cluster(|facts| facts.delayed_members = ["c".into()].into());
     let a = without_standbys(a);
     assert_eq!(a.postgres, sync_primary(100, &[], SyncStandbys::default()));
     assert!(a.node.status(a.now).commits_alone);
@@ -62,7 +62,7 @@ fn a_delayed_standby_is_no_spare() {
 
 #[test]
 fn an_absent_member_keeps_strict_mode_but_does_not_begin_it() {
-    let without_c = |a: Host| a.with_options(|options| options.absent_members = ["c".into()].into());
+    let without_c = |a: Host| a.with_cluster(|facts| facts.absent_members = ["c".into()].into());
     let never_strict = without_standbys(without_c(promoted(automatic())));
     assert_eq!(never_strict.postgres, sync_primary(100, &[], SyncStandbys::default()));
     let mut strict = without_c(without_standbys(promoted(automatic())));

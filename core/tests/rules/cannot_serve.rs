@@ -6,7 +6,7 @@ use crate::host::*;
 use primacy_core::inquiry::{Answer, Question, Release};
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Command, Config, Input, Options, Span};
+use primacy_core::{Command, Config, Input, Span};
 
 #[test]
 fn primary_with_failing_storage_shuts_down_although_it_answers_the_agent() {
@@ -31,14 +31,14 @@ struct Cut {
 
 impl Cut {
     fn new() -> Cut {
-        let options = |it: &mut Options| it.cut_off_timeout = Some(secs(25));
-        let a = failsafe_leader(0).with_options(options).answering_by_hand();
+        let change = |it: &mut Config| it.cut_off_timeout = Some(secs(25));
+        let a = failsafe_leader(0).with_config(change).answering_by_hand();
         let config = Config { failsafe: true, ..config("b") };
         let mut saved = persistent_state("b", &[]);
         (saved.lineage, saved.highest) = (a.durable.lineage.clone(), a.durable.highest);
         let mut b = Host::started(config, saved, a.store.clone(), in_recovery(at(2, 200)));
         b.settle();
-        Cut { a, b: b.with_options(options), accepts_writes: true, finishes_checkpoint: true, release: None }
+        Cut { a, b: b.with_config(change), accepts_writes: true, finishes_checkpoint: true, release: None }
     }
 
     /// Lets time pass. The leader's shutdown does not finish.

@@ -65,7 +65,7 @@ fn claims_have_unique_nonces() {
 #[test]
 fn nonces_are_splitmix64_of_incarnation() {
     let mut a = Host::last_leader(config("a"));
-    a.node = Node::new(Arc::new(config("a")), Incarnation(0), persistent_state("a", &[1]));
+    a.node = Node::new(Arc::new(config("a")), Incarnation(0), persistent_state("a", &[1]), None);
     a.requests.clear();
     a.input(Input::Guard(Guard::Idle));
     a.settle_until("claiming");

@@ -19,7 +19,7 @@ fn leader() -> Host {
     let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b", "c"]), server);
     a.settle();
     a.take_events();
-    a.with_options(|options| options.crash_failover = true)
+    a.with_config(|config| config.crash_failover = true)
 }
 
 /// Crashes the server with a long recovery ahead. Both standbys answer, and only the inventory is missing.
@@ -95,7 +95,7 @@ fn a_short_recovery_starts_without_asking_the_standbys() {
 
 #[test]
 fn without_the_option_recovery_starts_at_once() {
-    let mut a = leader().with_options(|options| options.crash_failover = false);
+    let mut a = leader().with_config(|config| config.crash_failover = false);
     a.observe(crash_at(200));
     assert_eq!(a.op(), Some(&Op::StartInPlace));
 }
@@ -151,7 +151,7 @@ fn an_exit_after_a_crash_recovers_and_waits_for_a_standby() {
 
 #[test]
 fn a_shutdown_that_keeps_crashing_ends_in_a_failover() {
-    let mut a = leader().with_options(|options| options.crash_failover = false);
+    let mut a = leader().with_config(|config| config.crash_failover = false);
     let running = a.postgres.clone();
     a.command(Command::Shutdown);
     let mut starts = 0;

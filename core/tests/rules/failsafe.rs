@@ -392,7 +392,7 @@ fn claim_compares_own_seal() {
     b.wake_for(Timer::Election);
     let claim = b.take_claim();
     let mut next = Host::new(config("b"), b.durable.clone(), b.store.clone(), b.postgres.clone());
-    next.node = Node::new(Arc::new(config("b")), Incarnation(8), b.durable.clone());
+    next.node = Node::new(Arc::new(config("b")), Incarnation(8), b.durable.clone(), None);
     next.start();
     assert!(request_grant(&mut next, 2));
     b.store = next.store;

@@ -251,7 +251,7 @@ impl Host {
             recovered_to: None,
             peers: peers(&[("b", 200), ("c", 200)]),
             answers_inquiries: true,
-            node: Node::new(Arc::new(config), Incarnation(7), saved.clone()),
+            node: Node::new(Arc::new(config), Incarnation(7), saved.clone(), None),
             now: START,
             store,
             postgres,
@@ -452,7 +452,7 @@ impl Host {
 
     /// Changes the configuration of the running node and queues the resulting effects.
     pub(crate) fn reconfigure(&mut self, config: Config) -> Vec<Output> {
-        let effects = self.effects(Input::Configure(config.into(), None));
+        let effects = self.effects(Input::Configure(config.into()));
         self.queue(effects)
     }
 
@@ -470,10 +470,19 @@ impl Host {
         self.step(Input::Answer(id, answer))
     }
 
-    pub(crate) fn with_options(mut self, change: fn(&mut Options)) -> Host {
-        let mut options = self.node.options().clone();
-        change(&mut options);
-        self.node = self.node.with_options(options);
+    /// Changes the configuration of the running node.
+    pub(crate) fn with_config(mut self, change: fn(&mut Config)) -> Host {
+        let mut config = self.node.config().clone();
+        change(&mut config);
+        self.step(Input::Configure(config.into()));
+        self
+    }
+
+    /// Changes what the node knows about the cluster, as if it had always known that.
+    pub(crate) fn with_cluster(mut self, change: fn(&mut ClusterFacts)) -> Host {
+        let mut facts = self.node.cluster().clone();
+        change(&mut facts);
+        self.node = self.node.with_cluster(facts);
         self
     }
 

@@ -6,7 +6,7 @@ use primacy_core::instance::{Op, PersistentState};
 use primacy_core::output::Reply;
 use primacy_core::rebuild::{MARGIN, adopted, corrects_last, records};
 use primacy_core::store::{Record, View};
-use primacy_core::{Command, Epoch, Event, Nonce, Options, Position};
+use primacy_core::{Command, Epoch, Event, Nonce, Position};
 
 /// An empty store after a rebuild from the data directory of `a` at this position.
 fn rebuilt(saved: &PersistentState, position: Position) -> Option<View> {
@@ -87,10 +87,12 @@ fn wal_that_a_rebuild_left_out_is_discarded_only_with_consent() {
 
 #[test]
 fn left_out_wal_without_commits_needs_no_consent() {
-    let is_kept = |commit_free| {
+    let is_kept = |commit_free: (Position, Position)| {
         let mut b = returns_after_rebuild(&[1, 2], at(2, 260));
-        let options = Options { commit_free_wal: Some(commit_free), ..Options::default() };
-        let effects = b.effects(primacy_core::Input::Configure(config("b").into(), Some(options)));
+        let effects = b.effects(primacy_core::Input::Found(primacy_core::Finding::CommitFreeWal(
+            commit_free.0,
+            commit_free.1,
+        )));
         assert_eq!(b.node.status(b.now).kept_wal.is_some(), effects.is_empty(), "{effects:?}");
         effects.is_empty()
     };

@@ -173,7 +173,7 @@ fn a_ttl_changed_in_maintenance_mode_is_pending_until_it_ends() {
     let mut a = Host::primary();
     a.command(Command::Pause(true));
     a.settle();
-    let notices = a.step(Input::Configure(with_ttl("a", 30).into(), None));
+    let notices = a.step(Input::Configure(with_ttl("a", 30).into()));
     assert_eq!(notices, [Event::TtlPending { current: secs(5), pending: secs(30) }]);
     a.settle();
     assert_eq!(a.step(Input::Wake), []);
@@ -202,8 +202,8 @@ fn a_standby_never_shortens_the_timeout_of_a_lease_that_never_expires() {
     let normal = stored_lease(&b).clone();
     b.write_watched([Record::Lease(LeaseRecord { ttl: FOREVER, ..normal.clone() })]);
     let expiry = b.now + secs(30);
-    assert_eq!(b.step(Input::Configure(with_ttl("b", 30).into(), None)), []);
-    let notices = b.step(Input::Configure(with_ttl("b", 10).into(), None));
+    assert_eq!(b.step(Input::Configure(with_ttl("b", 30).into())), []);
+    let notices = b.step(Input::Configure(with_ttl("b", 10).into()));
     assert_eq!(notices, [Event::TtlPending { current: secs(30), pending: secs(10) }]);
     assert_eq!(b.node.lease_expiry(stored_lease(&b)), expiry);
     b.write_watched([Record::Lease(normal)]);

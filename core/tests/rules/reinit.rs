@@ -4,7 +4,7 @@ use crate::host::*;
 use primacy_core::instance::{Failure, Foreign, Instance, Op};
 use primacy_core::output::Reply;
 use primacy_core::store::{EpochRecord, LeaseRecord, Record, Refusal};
-use primacy_core::{Command, Epoch, Event, Options};
+use primacy_core::{Command, Epoch, Event, Finding, Input};
 
 fn request_reinit(b: &mut Host, consent: bool) -> Reply {
     b.command(Command::Reinit { consent });
@@ -134,9 +134,8 @@ fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
     assert_eq!((b.op(), b.node.status(b.now).kept_wal.map(|wal| wal.end)), (None, Some(at(2, 300))));
     assert_eq!((request_reinit(&mut b, true), b.op()), (Reply::Reinitializes, Some(&Op::Stop)));
     let is_kept = |examined_to| {
-        let (mut b, mut options) = (diverged(), Options::default());
-        options.commit_free_wal = Some((at(2, 100), at(2, examined_to)));
-        b.effects(primacy_core::Input::Configure(config("b").into(), Some(options))).is_empty()
+        let finding = Finding::CommitFreeWal(at(2, 100), at(2, examined_to));
+        diverged().effects(Input::Found(finding)).is_empty()
     };
     assert_eq!([is_kept(299), is_kept(300)], [true, false]);
 }

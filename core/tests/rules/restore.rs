@@ -4,16 +4,13 @@ use crate::host::*;
 use primacy_core::instance::{Data, Instance, Op, PersistentState};
 use primacy_core::policy::copied::{self, Mismatch};
 use primacy_core::store::{Key, LeaseRecord, Member, Record, Released, View};
-use primacy_core::{
-    Config, DataDirId, Epoch, Guard, Input, Lsn, Nonce, Options, Position, SystemId, lineage,
-};
+use primacy_core::{Config, DataDirId, Epoch, Guard, Input, Lsn, Nonce, Position, SystemId, lineage};
 use std::sync::Arc;
 
-fn started(name: &str, store: View, set: fn(&mut Options)) -> Host {
-    let (mut host, mut options) =
-        (Host::new(config(name), PersistentState::default(), store, Instance::Absent), Options::default());
-    set(&mut options);
-    host.node = host.node.clone().with_options(options);
+fn started(name: &str, store: View, set: fn(&mut Config)) -> Host {
+    let mut config = config(name);
+    set(&mut config);
+    let mut host = Host::new(config, PersistentState::default(), store, Instance::Absent);
     host.input(Input::Guard(Guard::Idle));
     host.complete_startup();
     host
@@ -79,7 +76,7 @@ fn interrupted_first_epoch_of_a_restored_cluster_is_resumed() {
 
 #[test]
 fn bootstrap_claim_is_renewed_only_during_a_restore() {
-    let sets: [fn(&mut Options); 2] = [|_| (), |options| options.bootstrap_from_backup = true];
+    let sets: [fn(&mut Config); 2] = [|_| (), |config| config.bootstrap_from_backup = true];
     for (set, renewals) in sets.into_iter().zip([0, 10]) {
         let mut a = started("a", View::default(), set);
         a.settle_until("bootstrap");
@@ -96,7 +93,7 @@ fn bootstrap_claim_is_renewed_only_during_a_restore() {
 #[test]
 fn replica_is_restored_without_a_leader_only_on_request_and_is_not_elected() {
     assert_eq!(started("b", released_at(200), |_| ()).op(), None);
-    let mut b = started("b", released_at(200), |options| options.clone_without_leader = true);
+    let mut b = started("b", released_at(200), |config| config.clone_without_leader = true);
     assert_eq!(b.op(), Some(&Op::Clone("".into())));
     assert_never_claims(&mut b);
 }

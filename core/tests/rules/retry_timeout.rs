@@ -3,16 +3,15 @@
 use crate::host::*;
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Config, Options, Span, Time};
+use primacy_core::{Config, Span, Time};
 
 /// Primary `a` with a TTL of 60 s and these electable standbys, just after a heartbeat.
 fn leader(standbys: &[&str], retry_timeout: Option<Span>) -> Host {
     let timing = Config::new("a".into(), secs(60));
-    let config = Config { failsafe: true, health_age: Span::ZERO, store_timeout: secs(4), ..timing };
-    let mut a = Host::primary_with(config.clone());
+    let config =
+        Config { failsafe: true, health_age: Span::ZERO, store_timeout: secs(4), retry_timeout, ..timing };
+    let mut a = Host::primary_with(config);
     a.write_watched([Record::Quorum(quorum_record(2, "a", standbys))]);
-    let options = Options { retry_timeout, ..Options::default() };
-    assert_eq!(a.effects(primacy_core::Input::Configure(config.into(), Some(options))), []);
     a
 }
 

@@ -4,7 +4,7 @@ use crate::host::*;
 use primacy_core::event::NeedsOperator;
 use primacy_core::instance::Op;
 use primacy_core::store::{Key, Record, View};
-use primacy_core::{Command, Epoch, Event, Guard, Input, Options, Timer};
+use primacy_core::{Command, Epoch, Event, Guard, Incarnation, Input, Node, Timer};
 
 const WENT_BACK: NeedsOperator = NeedsOperator::StoreWentBack { seen: Epoch(2), found: Epoch(2) };
 
@@ -18,8 +18,7 @@ fn backup_and_witness() -> (View, Host) {
 
 fn restart(before: &Host, store: View) -> Host {
     let mut b = Host::new(config("b"), persistent_state("b", &[1, 2]), store, stopped(at(2, 260)));
-    let options = Options { last_seen: before.node.last_seen(), ..Options::default() };
-    b.node = b.node.clone().with_options(options);
+    b.node = Node::new(config("b").into(), Incarnation(8), b.durable.clone(), before.node.last_seen());
     b.input(Input::Guard(Guard::Idle));
     b.complete_startup();
     b

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::{Op, PersistentState};
 use primacy_core::store::{Record, View};
-use primacy_core::{Epoch, Finding, Guard, Input, Options, Span, Time};
+use primacy_core::{ClusterFacts, Epoch, Finding, Guard, Input, Span, Time};
 
 #[test]
 fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
@@ -21,8 +21,8 @@ fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
 fn standby_leader_ignores_a_guard_that_another_cluster_has_armed() {
     let former_primary = PersistentState { highest: Epoch(0), led: Epoch(1), ..persistent_state("a", &[1]) };
     let mut host = Host::new(config("a"), former_primary, View::default(), stopped(at(1, 100)));
-    let options = Options { standby_cluster: true, ..Options::default() };
-    host.node = host.node.clone().with_options(options);
+    let facts = ClusterFacts { standby_cluster: true, ..ClusterFacts::default() };
+    host.node = host.node.clone().with_cluster(facts);
     host.input(Input::Guard(Guard::Armed { epoch: Epoch(1), until: Time(0) + Span::secs(3_600) }));
     host.complete_startup();
     host.settle_until("primary");
@@ -31,25 +31,24 @@ fn standby_leader_ignores_a_guard_that_another_cluster_has_armed() {
 }
 
 /// Member `a` after a stop of its whole cluster, in which it led epoch 1.
-fn returning_leader(options: Options) -> Host {
+fn returning_leader(facts: ClusterFacts) -> Host {
     let mut host = Host::last_leader(config("a"));
-    host.node = host.node.clone().with_options(options);
+    host.node = host.node.clone().with_cluster(facts);
     host
 }
 
 #[test]
 fn no_election_before_the_configuration_is_known() {
-    let options = Options { awaits_configuration: true, ..Options::default() };
-    let mut host = returning_leader(options);
+    let facts = ClusterFacts { awaits_configuration: true, ..ClusterFacts::default() };
+    let mut host = returning_leader(facts);
     host.settle();
     assert_eq!(host.role(), "standby");
 }
 
 #[test]
 fn election_skips_a_timeline_that_the_member_has_found_in_the_archive() {
-    let mut options = Options::default();
-    (options.archived_timeline, options.timelines_to_skip) = (Epoch(3), 128);
-    let mut host = returning_leader(options);
+    let mut host = Host::last_leader(primacy_core::Config { timelines_to_skip: 128, ..config("a") });
+    host.step(Input::Found(Finding::ArchivedTimeline(Epoch(3))));
     host.settle_until("claiming");
     assert_eq!(host.take_claim().lease_record().epoch, Epoch(4));
 }
@@ -83,11 +82,11 @@ fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
 #[test]
 fn findings_postpone_an_election_and_raise_its_timeline() {
     for finding in [Finding::DemotionPending, Finding::OtherSitePromoted] {
-        let options = Options { awaits_configuration: true, ..Options::default() };
-        let mut host = returning_leader(options);
+        let facts = ClusterFacts { awaits_configuration: true, ..ClusterFacts::default() };
+        let mut host = returning_leader(facts);
         host.step(Input::Found(finding(true)));
         host.step(Input::Found(Finding::ArchivedTimeline(Epoch(3))));
-        host.step(Input::Configure(config("a").into(), Some(Options::default())));
+        host.step(Input::Cluster(ClusterFacts::default()));
         host.settle();
         assert_eq!(host.role(), "standby");
         host.step(Input::Found(finding(false)));

@@ -139,7 +139,7 @@ fn shifted_host(name: &str, saved: &PersistentState, store: &View, position: Pos
     visit_view(&mut store, &mut Shift);
     store.as_of.0 += 1;
     let mut host = Host::new(config(name), saved.clone(), store, stopped(position));
-    host.node = Node::new(std::sync::Arc::new(config(name)), Incarnation(8), saved);
+    host.node = Node::new(std::sync::Arc::new(config(name)), Incarnation(8), saved, None);
     host.now = START + secs(3_600);
     host
 }

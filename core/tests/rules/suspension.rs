@@ -11,7 +11,7 @@ const TIMEOUT: Span = secs(30);
 fn leader(standbys: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { failsafe: true, health_age: Span::ZERO, ..config("a") });
     a.write_watched([Record::Quorum(quorum_record(2, "a", standbys))]);
-    a.with_options(|options| options.suspend_timeout = Some(TIMEOUT))
+    a.with_config(|config| config.suspend_timeout = Some(TIMEOUT))
 }
 
 /// Wakes the leader after a pause that has outlasted its lease.
@@ -112,7 +112,7 @@ fn clean_shutdown_is_kept_while_replication_works() {
 
 /// The time from the read that confirms the lease's expiry until the election, for a standby that wakes up `late`.
 fn delay_of_election(late: Span) -> Span {
-    let mut b = Host::standby().with_options(|options| options.suspend_timeout = Some(TIMEOUT));
+    let mut b = Host::standby().with_config(|config| config.suspend_timeout = Some(TIMEOUT));
     let (_, expiry) = b.node.eligibility().expect("an electable standby");
     b.wake_at(expiry + late);
     let (read, confirmed) = (b.take_read(), b.now);

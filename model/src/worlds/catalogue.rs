@@ -6,9 +6,7 @@ use super::goals::{
     SHUT_DOWN, SWITCHED_OVER, SYNC_COMMIT, TAKEOVER, THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
 };
 use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
-use super::initial::{
-    cloned, diverged, failed_over, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
-};
+use super::initial::{cloned, diverged, failed_over, isolated_from_store, with_doubled_ttl};
 use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
 use super::spec::{DEFAULT, NAMES, WorldSpec};
 use primacy_core::policy::standby_cluster::REMOTE;
@@ -359,8 +357,11 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         question: "can a leader in failsafe mode safely drop its lease before the lease ends?",
         limits: "two hosts, the first isolated from the store for any length of time, one stalled request, exact clocks, no crashes; \
              only stops take time; stops at the first failover",
-        configure: |config| config.failsafe = true,
-        prepare: isolated_with_retry_timeout,
+        configure: |config| {
+            config.failsafe = true;
+            config.retry_timeout = Some(Span(1));
+        },
+        prepare: isolated_from_store,
         bounds: || Bounds {
             epoch_max: 1,
             prompt: true,

@@ -13,10 +13,12 @@ pub(super) const WORLD: WorldSpec = WorldSpec {
     limits: "three hosts, one commit, a crash of the primary's server, then one power loss, stalled request or failed inquiry; \
          answers arrive in order or never; no repair, exact clocks; stops when a new primary accepts writes",
     hosts: 3,
-    configure: |config| config.acks = 1,
+    configure: |config| {
+        config.acks = 1;
+        config.crash_failover = config.me.as_str() == "a";
+    },
     prepare: |world| {
         healthy(world);
-        world.set_options(0, |options| options.crash_failover = true);
         world.host(0).postgres.hasty = true;
     },
     bounds: || Bounds {

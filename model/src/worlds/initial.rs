@@ -1,6 +1,5 @@
 //! Builds the initial states of the worlds.
 
-use primacy_core::Span;
 use primacy_sim::invariants::progress;
 use primacy_sim::world::event::{Event, Fault, Site};
 use primacy_sim::world::postgres::Process;
@@ -61,12 +60,6 @@ pub(super) fn isolated_from_store(world: &mut World) {
     for (from, to) in [(Site::Host(0), Site::Store), (Site::Store, Site::Host(0))] {
         world.apply(&Event::Fault(Fault::Cut(from, to)), &mut output);
     }
-}
-
-/// Like [`isolated_from_store`], and the primary has a `retry_timeout` of one tick.
-pub(super) fn isolated_with_retry_timeout(world: &mut World) {
-    isolated_from_store(world);
-    world.set_retry_timeout(0, Some(Span(1)), &mut StepOutput::default());
 }
 
 /// A failover without divergence: the first primary has lost power, and the other host has just become writable.

@@ -122,6 +122,7 @@ impl WorldSpec {
         let configs = (0..self.hosts).map(|host| {
             let mut config = self.members.get(host).cloned().unwrap_or_else(|| ticks(NAMES[host]));
             (self.configure)(&mut config);
+            config.crash_failover |= config.suspect_after > Span::ZERO;
             Arc::new(config)
         });
         Arc::new(Setup { configs: configs.collect(), instant: true, outside: false, bounds })

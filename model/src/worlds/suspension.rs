@@ -1,9 +1,9 @@
 //! The worlds in which a primary is suspended at its kill deadline, and may resume.
 
 use super::defaults::PARTITION;
-use super::initial::healthy;
 use super::restrict::{heal_together, until_new_primary};
 use super::spec::{DEFAULT, Goal, WorldSpec};
+use primacy_core::Config;
 use primacy_core::Span;
 use primacy_sim::world::World;
 use primacy_sim::world::enumerate::{ANY, Bounds};
@@ -26,11 +26,8 @@ const DISTURBANCE: &[Fault] = &[
 const CUT_FROM_STORE: &[Fault] = &[Fault::Cut(A, Site::Store), Fault::Cut(Site::Store, A)];
 
 /// The suspension can outlast the lease and an election.
-fn prepare(world: &mut World) {
-    healthy(world);
-    for host in 0..world.hosts.len() as u8 {
-        world.set_options(host, |options| options.suspend_timeout = Some(Span(6)));
-    }
+fn configure(config: &mut Config) {
+    config.suspend_timeout = Some(Span(6));
 }
 
 /// Only grants can resume the primary, because its link to the store stays cut.
@@ -53,7 +50,7 @@ pub(super) const ASYNCHRONOUS: WorldSpec = WorldSpec {
     question: "can a suspended primary resume after another member has claimed the lease?",
     limits: "two hosts, no commit; the primary is cut off from the store and restored at any moment; then one late request, or one \
          freeze or crash of an agent or a guard",
-    prepare,
+    configure,
     bounds: || Bounds {
         epoch_max: 2,
         prompt: true,
@@ -76,7 +73,10 @@ pub(super) const WITH_GRANTS: WorldSpec = WorldSpec {
     question: "with the default settings, can failsafe grants resume a suspended primary that has been replaced?",
     limits: "no commit; all hosts lose the store, and the primary its standbys; once it is suspended, the standbys regain the store \
          and the primary its first standby, at any moments; stops when a new primary accepts writes",
-    prepare,
+    configure: |config| {
+        (PARTITION.configure)(config);
+        configure(config);
+    },
     bounds: || Bounds {
         epoch_max: 2,
         prompt: true,

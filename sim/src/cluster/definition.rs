@@ -47,12 +47,6 @@ pub struct Cluster {
 pub struct Member {
     /// The settings that its agent gives to the core, including its name.
     pub config: Config,
-    /// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
-    pub retry_timeout: Option<Span>,
-    /// The value of [`Options::suspend_timeout`](primacy_core::Options::suspend_timeout).
-    pub suspend_timeout: Option<Span>,
-    /// Whether it fails over after a crash if that is faster than recovery.
-    pub crash_failover: bool,
     /// The member that its `replicatefrom` tag names.
     pub replicate_from: Option<usize>,
     /// Its site.

@@ -219,7 +219,7 @@ fn check_dynamic(dynamic: &Section, origin: &str) -> Result<Vec<String>> {
     let join = |errors: &[String]| anyhow!(errors.iter().map(rename).collect::<Vec<_>>().join("\n"));
     let parsed = Parsed::read("", Some(dynamic)).map_err(|invalid| join(&invalid.0))?;
     let mut errors = Errors::default();
-    core_config::config("member", &parsed.file, &mut errors);
+    core_config::config("member", &parsed.file, &parsed.document, &mut errors);
     sites::cross_site(dynamic.get(CROSS_SITE).unwrap_or(&Value::Null), &mut errors);
     if !errors.0.is_empty() {
         return Err(join(&errors.0));

@@ -61,7 +61,8 @@ impl MemberFile {
 
     /// The failover priority with which the member is simulated.
     pub(super) fn priority(&self) -> u32 {
-        let config = core_config::config(&self.name, &self.parsed.file, &mut Errors::default());
+        let config =
+            core_config::config(&self.name, &self.parsed.file, &self.parsed.document, &mut Errors::default());
         if lagging_setting(&self.parsed.document).is_some() { 0 } else { config.priority }
     }
 
@@ -124,8 +125,7 @@ impl MemberFile {
         let Parsed { file, document, unknown, .. } =
             Parsed::read(&self.text, Some(dynamic)).map_err(|error| anyhow!("{path}: {error}"))?;
         let mut errors = Errors::default();
-        let mut config = core_config::config(&self.name, &file, &mut errors);
-        let suspend_timeout = core_config::suspend_timeout(&document, &mut errors);
+        let mut config = core_config::config(&self.name, &file, &document, &mut errors);
         self.check(&errors)?;
         // Mistakes in the dynamic configuration are the same for all members, and are reported once.
         let mistakes = unknown.iter().filter(|key| key.is_mistake && !key.key.starts_with("bootstrap.dcs."));
@@ -145,9 +145,6 @@ impl MemberFile {
         });
         Ok(Member {
             config,
-            retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
-            suspend_timeout,
-            crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
             replicate_from,
             site: self.site,
             configured_site: configured_sites

@@ -173,7 +173,7 @@ impl ExternalIo for AgentTask {
     fn next_input(&self) -> impl Future<Output = Input> {
         self.when(|inbox| {
             let config = inbox.config.take().inspect(|config| inbox.config_in_use = Some(Arc::clone(config)));
-            config.map(|config| Input::Configure(config, None)).or_else(|| inbox.messages.pop_front())
+            config.map(Input::Configure).or_else(|| inbox.messages.pop_front())
         })
     }
 }

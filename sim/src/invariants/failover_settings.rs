@@ -50,7 +50,7 @@ impl Isolation {
     /// Describes the violation if a leader in failsafe mode has stayed primary for too long without any renewal of its lease.
     pub(crate) fn advance(&mut self, world: &World) -> Option<String> {
         world.hosts.iter().zip(&mut self.0).find_map(|(machine, (deadline, since))| {
-            let limited = |node: &&Node| node.options().retry_timeout.is_some() && node.is_in_failsafe();
+            let limited = |node: &&Node| node.config().retry_timeout.is_some() && node.is_in_failsafe();
             let node = machine.running().filter(limited);
             let current = node.and_then(Node::lease_deadline);
             if std::mem::replace(deadline, current) != current {
@@ -65,7 +65,7 @@ impl Isolation {
                 .quorum_record
                 .as_ref()
                 .filter(|it| it.quorum.seals_needed() <= it.quorum.members.len())?;
-            let (config, timeout) = (node.config(), node.options().retry_timeout?);
+            let (config, timeout) = (node.config(), node.config().retry_timeout?);
             // A leader knows that the store is unreachable only once a heartbeat has timed out.
             let limit = timeout.times(2).max(config.heartbeat_interval + config.store_timeout) + GRACE;
             let isolated = Span(world.now.saturating_sub(world.record.beaten.max(*since)));

@@ -35,7 +35,7 @@ mod tests {
         let mut world = with_primary();
         assert_eq!(check(&world), None);
         let saved = PersistentState { lineage: vec![(Epoch(1), Nonce(0))], ..PersistentState::default() };
-        let node = Node::new(world.setup.configs[0].clone(), Incarnation(1), saved);
+        let node = Node::new(world.setup.configs[0].clone(), Incarnation(1), saved, None);
         world.host(0).agent = Agent::Up(Box::new(node));
         assert!(check(&world).is_some());
         world.host(0).postgres.data.as_mut().unwrap().timelines[0].by = BY_HAND;

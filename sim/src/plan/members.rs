@@ -5,7 +5,7 @@ use crate::world::event::{HostId, name};
 use primacy_config::core_config;
 use primacy_config::errors::Errors;
 use primacy_config::parsed::Parsed;
-use primacy_core::{Config, Name, Span};
+use primacy_core::{Config, Name};
 
 /// The commits of the simulated client in each second. Each writes one WAL record.
 pub(super) const COMMITS_PER_S: u64 = 10;
@@ -16,9 +16,6 @@ const INIT_FILE: &str = "bootstrap: {dcs: {synchronous_mode: quorum, postgresql:
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberSettings {
     pub config: Config,
-    pub retry_timeout: Option<Span>,
-    pub suspend_timeout: Option<Span>,
-    pub crash_failover: bool,
 }
 
 impl MemberSettings {
@@ -26,12 +23,9 @@ impl MemberSettings {
     pub(crate) fn defaults(hosts: HostId) -> Vec<MemberSettings> {
         let Parsed { file, document, .. } =
             Parsed::read(INIT_FILE, None).expect("the default settings are valid");
-        let config = core_config::config("a", &file, &mut Errors::default());
+        let config = core_config::config("a", &file, &document, &mut Errors::default());
         let member = |host| MemberSettings {
             config: simulated(&config, name(host).to_string().as_str().into(), &Workload::default()),
-            retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
-            suspend_timeout: core_config::suspend_timeout(&document, &mut Errors::default()),
-            crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         };
         (0..hosts).map(member).collect()
     }
@@ -43,9 +37,6 @@ impl MemberSettings {
                 cluster.name_in_world(member, &name(host).to_string()),
                 &cluster.workload,
             ),
-            retry_timeout: member.retry_timeout,
-            suspend_timeout: member.suspend_timeout,
-            crash_failover: member.crash_failover,
         });
         members.collect()
     }

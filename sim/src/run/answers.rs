@@ -23,14 +23,18 @@ impl Run {
     pub(crate) fn with_added_faults(mut self, seed: u64) -> Run {
         let Some(inquiries) = &mut self.inquiries else { return self };
         inquiries.adds_faults = true;
-        if self.routine.is_none() {
-            inquiries.cut_off_timeout = Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 });
+        if self.routine.is_some() {
+            return self;
         }
-        match seed / 8 % 4 {
-            2 => inquiries.suspend_timeout = Some(Span::secs(3)),
-            3 => inquiries.suspend_timeout = None,
-            _ => {}
-        }
+        self.configure_all(|config| {
+            // A short timeout lets handovers coincide with other faults.
+            config.cut_off_timeout = Some(Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }));
+            match seed / 8 % 4 {
+                2 => config.suspend_timeout = Some(Span::secs(3)),
+                3 => config.suspend_timeout = None,
+                _ => {}
+            }
+        });
         self
     }
 
@@ -45,17 +49,6 @@ impl Run {
             self.add_slow_period(&mut inquiries);
         }
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
-            let member = self.routine.as_ref().map(|routine| &routine.members[usize::from(host)]);
-            let boot = self.world.hosts[usize::from(host)].boot;
-            self.world.set_options(host, |options| {
-                options.crash_failover = member.is_none_or(|it| it.crash_failover);
-                options.retry_timeout = member.map_or(options.retry_timeout, |it| it.retry_timeout);
-                options.cut_off_timeout = Some(inquiries.cut_off_timeout);
-                options.suspend_timeout = member.map_or(inquiries.suspend_timeout, |it| it.suspend_timeout);
-                if asker.started.replace(boot) != Some(boot) {
-                    options.last_seen = asker.last_seen;
-                }
-            });
             while let Some(inquiry) = self.world.next_inquiry(host, &mut asker.last) {
                 self.start_inquiry(host, &inquiry, asker, &mut inquiries.rng);
             }

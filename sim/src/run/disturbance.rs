@@ -30,7 +30,7 @@ impl Run {
     pub(super) fn begin_disturbance(&mut self) -> Option<u64> {
         let leader = progress::healthy(&self.world).ok().filter(|_| !self.world.is_standby_cluster())?;
         let nodes = self.world.hosts.iter().filter_map(|machine| machine.node());
-        let limit = nodes.map(|node| node.options().suspend_timeout).min()??;
+        let limit = nodes.map(|node| node.config().suspend_timeout).min()??;
         // The slow phase has ended after this time, and so has the failsafe mode that it may have caused.
         let ttl = self.world.hosts[usize::from(leader)].node()?.config().ttl;
         let inquiries = self.inquiries.as_mut()?;

@@ -9,8 +9,7 @@ use crate::rng::Rng;
 use crate::world::event::{Fault, HostId};
 use primacy_core::inquiry::{Answer, Release};
 use primacy_core::policy::address::LocalAddress;
-use primacy_core::rebuild::LastSeen;
-use primacy_core::{Epoch, Incarnation, Input, OpId, Span};
+use primacy_core::{Epoch, Incarnation, Input, OpId};
 use std::collections::VecDeque;
 
 #[derive(Clone)]
@@ -29,10 +28,6 @@ pub(super) struct Inquiries {
     pub address_loss: Option<AddressLoss>,
     /// The remaining steps of the rollback phase, each with the time until the next one in microseconds.
     pub rollback: VecDeque<(RollbackStep, u64)>,
-    /// The agents' [`cut_off_timeout`](primacy_core::Options::cut_off_timeout). A short one lets handovers coincide with other faults.
-    pub cut_off_timeout: Span,
-    /// The agents' [`suspend_timeout`](primacy_core::Options::suspend_timeout).
-    pub suspend_timeout: Option<Span>,
     /// The epoch that must outlast the disturbance phase, once that has begun.
     pub disturbance: Option<Epoch>,
     /// The remaining steps of the handover phase, each with the time until the next one in microseconds.
@@ -40,7 +35,6 @@ pub(super) struct Inquiries {
 }
 
 impl Inquiries {
-    /// The agents have their default timeouts.
     pub(super) fn new(seed: u64, plan: &Plan) -> Inquiries {
         Inquiries {
             rng: Rng::new(seed.rotate_left(41)),
@@ -51,8 +45,6 @@ impl Inquiries {
             messages: Vec::new(),
             address_loss: None,
             rollback: VecDeque::new(),
-            cut_off_timeout: Span::millis(plan.knobs.ttl_ms) + Span::secs(20),
-            suspend_timeout: Some(Span::secs(30)),
             disturbance: None,
             handover: VecDeque::new(),
         }
@@ -86,8 +78,6 @@ pub(super) enum RollbackStep {
 /// The inquiries of one host.
 #[derive(Clone, Default)]
 pub(super) struct Asker {
-    /// The last agent that has started.
-    pub started: Option<Incarnation>,
     /// The last inquiry that has been started.
     pub last: Option<(Incarnation, OpId)>,
     /// The answers on their way, each with its arrival time and the agent that has asked.
@@ -96,8 +86,6 @@ pub(super) struct Asker {
     pub releases: Vec<(u64, HostId, Release)>,
     /// The replay backlog that was last reported, and the agent that has received it.
     pub backlog: Option<(Incarnation, u64)>,
-    /// The state of the store that the agent has saved in the data directory.
-    pub last_seen: Option<LastSeen>,
     pub crash: Crash,
     pub told: Told,
     pub space: Space,

@@ -11,8 +11,20 @@ use std::sync::Arc;
 impl Run {
     /// Adds the configuration changes of `seed` to a run that has not started yet.
     pub(crate) fn with_config_changes(mut self, seed: u64) -> Run {
-        self.reconfiguration = Some(Reconfiguration::new(seed, &self.plan.knobs, self.plan.length_ms));
+        let changes = Reconfiguration::new(seed, &self.plan.knobs, self.plan.length_ms);
+        if !self.world.setup.outside {
+            self.configure_all(|config| config.retry_timeout = changes.retry_timeout);
+        }
+        self.reconfiguration = Some(changes);
         self
+    }
+
+    /// Edits the configuration files of all members, before their agents have started.
+    pub(super) fn configure_all(&mut self, edit: impl Fn(&mut Config)) {
+        let hosts = usize::from(self.hosts());
+        for config in &mut Arc::make_mut(&mut self.world.setup).configs[..hosts] {
+            edit(Arc::make_mut(config));
+        }
     }
 
     /// Edits one configuration file if that is due before the next event, or lets one agent read its edited file. A frozen
@@ -24,17 +36,6 @@ impl Run {
         if let Some(host) = (0..usize::from(hosts)).find(can_read) {
             changes.unread[host] = false;
             self.deliver_config(host as HostId);
-            return true;
-        }
-        let timeout = changes.retry_timeout.filter(|_| !self.world.setup.outside);
-        let lacks_timeout = |host: &HostId| {
-            let machine = &self.world.hosts[usize::from(*host)];
-            machine.listens() && machine.running().is_some_and(|node| node.options().retry_timeout != timeout)
-        };
-        if let Some(host) = (0..hosts).find(lacks_timeout) {
-            self.apply_external(self.world.now, |world, output| {
-                world.set_retry_timeout(host, timeout, output)
-            });
             return true;
         }
         let next_event = self.schedule.next_at().map_or(self.until, |at| at.min(self.until));

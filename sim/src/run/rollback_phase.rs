@@ -21,8 +21,8 @@ impl Run {
     pub(super) fn save_last_seen(&mut self, host: HostId) {
         let machine = &self.world.hosts[usize::from(host)];
         let seen = machine.running().and_then(Node::last_seen).filter(|_| !machine.postgres.stuck);
-        if let Some(inquiries) = self.inquiries.as_mut().filter(|_| seen.is_some()) {
-            inquiries.hosts[usize::from(host)].last_seen = seen;
+        if seen.is_some() {
+            self.world.host(host).last_seen = seen;
         }
     }
 

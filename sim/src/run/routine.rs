@@ -14,7 +14,7 @@ impl Run {
     pub(crate) fn routine(
         seed: u64,
         plan: &Plan,
-        members: Vec<MemberSettings>,
+        members: &[MemberSettings],
         outside: bool,
         with_trace: bool,
     ) -> Run {
@@ -24,7 +24,7 @@ impl Run {
         let mut plan = plan.clone();
         let mut faults = std::mem::take(&mut plan.troubles);
         faults.sort_by_key(|fault| Reverse(fault.at_ms));
-        let routine = Some(Routine { members, faults });
+        let routine = Some(Routine { faults });
         Run { routine, ..Run::in_world(world, seed, &plan, with_trace) }.with_added_faults(seed)
     }
 

@@ -45,6 +45,9 @@ pub(crate) fn validate(plan: &Plan) -> Result<(), String> {
 fn config(knobs: &Knobs, host: HostId) -> Config {
     let me = Name::from(name(host).to_string().as_str());
     let mut config = Config::new(me, Span::millis(knobs.ttl_ms));
+    config.crash_failover = true;
+    config.cut_off_timeout = Some(config.ttl + Span::secs(20));
+    config.suspend_timeout = Some(Span::secs(30));
     let replication = Change::Replication { standbys: knobs.acks, fixed: knobs.chosen };
     for setting in [Change::Ttl(knobs.ttl_ms), replication, Change::Failsafe(knobs.failsafe)] {
         setting.apply(&mut config, knobs.rate_ppm);

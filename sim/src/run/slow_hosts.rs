@@ -32,7 +32,7 @@ impl Run {
         let rng = &mut self.inquiries.as_mut().filter(|it| self.quiet && it.adds_faults)?.rng;
         let nodes = || self.world.hosts.iter().filter_map(|machine| machine.node());
         let ttl = nodes().map(|node| node.config().ttl.0).min()?;
-        let retry_timeout = nodes().filter_map(|node| node.options().retry_timeout).min();
+        let retry_timeout = nodes().filter_map(|node| node.config().retry_timeout).min();
         let request = retry_timeout.map_or(ttl / 4, |timeout| (ttl / 4).min(timeout.0 * 9 / 10));
         let (length, longest) = (PHASE_TTLS * ttl, request / 2);
         let delay = (if rng.permille(500) { longest * 9 / 10 } else { 0 }, longest);

@@ -15,7 +15,7 @@ use crate::invariants::protocol::Protocol;
 use crate::invariants::{
     Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
 };
-use crate::plan::{FaultKind, MemberSettings, Plan, PlannedFault};
+use crate::plan::{FaultKind, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
@@ -92,7 +92,6 @@ pub struct Run {
 
 #[derive(Clone)]
 pub(super) struct Routine {
-    pub members: Vec<MemberSettings>,
     /// The faults that are not scheduled yet. The next one is last.
     pub faults: Vec<PlannedFault>,
 }

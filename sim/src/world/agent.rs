@@ -8,9 +8,7 @@ use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::output::Reply;
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{
-    Command, Config, Event as NodeEvent, Input, MachineId, Node, OpId, Options, Output, Span,
-};
+use primacy_core::{Command, Config, Event as NodeEvent, Input, MachineId, Node, OpId, Output, Span};
 use std::sync::Arc;
 
 const CONFIG_LABEL: &str = "configuration";
@@ -34,7 +32,7 @@ pub(crate) fn input_label(input: &Input) -> &'static str {
         Input::Command(_, Command::Pause(true)) => "maintenance on",
         Input::Command(_, Command::Pause(false)) => "maintenance off",
         Input::Command(..) => "operator command",
-        Input::Configure(..) | Input::Absence(_) => CONFIG_LABEL,
+        Input::Configure(..) | Input::Cluster(_) | Input::Absence(_) => CONFIG_LABEL,
         Input::SlotCopyAwaitsRestart | Input::RunningMembers(_) => "operator command",
         Input::Answer(_, Answer::Unknown) => "no answer",
         Input::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
@@ -187,17 +185,10 @@ impl World {
         let Agent::Up(_) = self.host(host).agent else { return };
         let config = self.config_file(host);
         self.update_start_mode(host, config.acks);
-        self.step_node(host, Input::Configure(config, None), output);
+        self.step_node(host, Input::Configure(config), output);
         if self.setup.instant {
             self.settle(output);
         }
-    }
-
-    /// Sets the `retry_timeout` of a running agent, which keeps it until it exits, and lets the agent reload its file.
-    pub fn set_retry_timeout(&mut self, host: HostId, timeout: Option<Span>, output: &mut StepOutput) {
-        let Agent::Up(_) = self.host(host).agent else { return };
-        self.set_options(host, |options| options.retry_timeout = timeout);
-        self.reload_config(host, output);
     }
 
     /// Sets whether the agent starts PostgreSQL with commits blocked, given its number of synchronous standbys.
@@ -323,6 +314,11 @@ impl World {
         if self.hosts[usize::from(host)].paused {
             Arc::make_mut(&mut config).paused = true;
         }
+        // A model has too few epochs to skip any.
+        if self.setup.remote_site().is_some() && !self.setup.instant {
+            let skipped = primacy_core::policy::standby_cluster::timelines_to_skip("", &config.me);
+            Arc::make_mut(&mut config).timelines_to_skip = skipped;
+        }
         config
     }
 
@@ -331,18 +327,16 @@ impl World {
         let config = self.config_file(host);
         self.restart_hang_timer(host);
         self.update_start_mode(host, config.acks);
-        let crash_failover = self.setup.instant && config.suspect_after > Span::ZERO;
         let setup = Arc::clone(&self.setup);
         let machine = self.host(host);
         machine.boot.0 += 1;
-        let node = Node::new(config, machine.boot, machine.saved.clone());
-        let node = node.with_options(Options { crash_failover, ..Options::default() });
+        let node = Node::new(config, machine.boot, machine.saved.clone(), machine.last_seen);
         machine.agent = Agent::Up(Box::new(setup.with_sites(node)));
         let guard = machine.guard.status();
         if let Agent::Up(node) = &self.hosts[usize::from(host)].agent
             && self.setup.remote_site().is_some()
         {
-            self.host(host).agent = Agent::Up(Box::new(self.with_initial_site_options(Node::clone(node))));
+            self.host(host).agent = Agent::Up(Box::new(self.with_initial_cluster_mode(Node::clone(node))));
         }
         self.feed_input(host, Input::Guard(guard), output);
         self.send_maintenance_setting(host, output);

@@ -31,7 +31,7 @@ impl World {
             Event::Look(host) | Event::LookFails(host) if self.probed_inquiry(*host).is_some() => {
                 self.answer_probed(*host, *event == Event::LookFails(*host), output)
             }
-            Event::Look(host) => self.confirm_site_options(*host, output) | self.probe(*host, output),
+            Event::Look(host) => self.confirm_cluster_mode(*host, output) | self.probe(*host, output),
             Event::LookFails(host) => self.probe_fails(*host, output),
             Event::Replicate(host) => self.replicate(*host, output),
             Event::Replayed(host) => self.replayed(*host, output),

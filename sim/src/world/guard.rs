@@ -77,7 +77,7 @@ impl World {
         if !is_due || !machine.awake() {
             return false;
         }
-        let may_ask = machine.node().is_some_and(|node| node.options().suspend_timeout.is_some());
+        let may_ask = machine.node().is_some_and(|node| node.config().suspend_timeout.is_some());
         if may_ask && machine.postgres.process == Process::Primary && machine.postgres.can_acknowledge() {
             self.restart_hang_timer(host);
             self.host(host).postgres.paused = true;

@@ -60,6 +60,8 @@ pub struct Host {
     pub postgres: Postgres,
     /// The agent's persistent state, stored with the data directory.
     pub saved: PersistentState,
+    /// The state of the store that the agent has saved. Models never restore the store, and so save none.
+    pub last_seen: Option<primacy_core::rebuild::LastSeen>,
     /// The running PostgreSQL operation.
     pub order: Option<(OpId, Operation)>,
     /// Whether the running operation is a rewind that has begun to write, because its source was the intended

@@ -1,27 +1,17 @@
 //! The true answers to the nodes' inquiries. The caller chooses when they arrive.
 
 use super::event::{HostId, Site};
-use super::host::{self, Agent, UNAWAITED};
+use super::host::{self, UNAWAITED};
 use super::output::StepOutput;
 use super::postgres::Process;
 use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Inventory, Question};
 use primacy_core::quorum::Quorum;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, Event, FailsafeGrant, Incarnation, Input, OpId, Options};
+use primacy_core::{Command, Event, FailsafeGrant, Incarnation, Input, OpId};
 use std::collections::BTreeSet;
 
 impl World {
-    /// Changes the options of an agent as if it had started with them. It keeps them until it exits.
-    pub fn set_options(&mut self, host: HostId, change: impl FnOnce(&mut Options)) {
-        let (Agent::Up(node) | Agent::Frozen(node)) = &mut self.host(host).agent else { return };
-        let mut options = node.options().clone();
-        change(&mut options);
-        if options != *node.options() {
-            **node = node.clone().with_options(options);
-        }
-    }
-
     /// The host's next open inquiry after `last`, which is updated.
     pub(crate) fn next_inquiry(
         &self,

@@ -16,7 +16,7 @@ use super::postgres::{Data, Process, Timeline};
 use super::state::{Setup, World};
 use primacy_core::policy::standby_cluster::{self, Contents, REMOTE, Verdict, is_standby_cluster};
 use primacy_core::store::Key;
-use primacy_core::{Epoch, Lsn, Node, Options, instance};
+use primacy_core::{ClusterFacts, Epoch, Lsn, Node, instance};
 
 /// The promotion of the cluster must leave at least this many timeline numbers to the failovers of the other site.
 const REMOTE_FAILOVERS: u32 = 20;
@@ -176,36 +176,33 @@ impl World {
             .is_some_and(|it| it.needs_repair() && !matches!(it, Verdict::Rewindable(_)))
     }
 
-    /// Completes the options of a starting agent with the worst case: settings from before the last change.
-    pub(super) fn with_initial_site_options(&self, node: Node) -> Node {
-        let mut options = node.options().clone();
+    /// Completes the facts of a starting agent with the worst case: settings from before the last change.
+    pub(super) fn with_initial_cluster_mode(&self, node: Node) -> Node {
+        let mut facts = node.cluster().clone();
         let is_outdated = self.setup.remote_site().is_some() && self.store.view.lease.is_some();
-        options.standby_cluster = self.wants_standby_cluster() != is_outdated;
-        // A model has too few epochs to skip any.
+        facts.standby_cluster = self.wants_standby_cluster() != is_outdated;
         if self.setup.remote_site().is_some() && !self.setup.instant {
-            options.timelines_to_skip = standby_cluster::timelines_to_skip("", &node.config().me);
-            options.awaits_configuration = self.wants_standby_cluster() && !self.is_standby_cluster();
+            facts.awaits_configuration = self.wants_standby_cluster() && !self.is_standby_cluster();
         }
-        node.with_options(options)
+        node.with_cluster(facts)
     }
 
-    /// Passes the stored setting to an agent that can read it. Returns whether its options changed.
-    pub(super) fn confirm_site_options(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+    /// Passes the stored setting to an agent that can read it. Returns whether its facts changed.
+    pub(super) fn confirm_cluster_mode(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let Some(remote) = self.setup.remote_site() else { return false };
         let Some(node) = self.hosts[usize::from(host)].running() else { return false };
-        let mut options: Options = node.options().clone();
-        options.standby_cluster = self.wants_standby_cluster();
-        options.awaits_configuration = false;
-        options.standby_cluster_as_of = node.view().revision(&Key::Initialize);
+        let mut facts: ClusterFacts = node.cluster().clone();
+        facts.standby_cluster = self.wants_standby_cluster();
+        facts.awaits_configuration = false;
+        facts.standby_cluster_as_of = node.view().revision(&Key::Initialize);
         let is_withheld = self.cuts.contains(&(Site::Store, Site::Host(remote)));
-        if options == *node.options()
+        if facts == *node.cluster()
             || is_withheld
             || !self.store.up
             || !self.passes(Site::Store, Site::Host(host))
         {
             return false;
         }
-        let message = primacy_core::Input::Configure(node.config().clone().into(), Some(options));
-        self.step_node(host, message, output)
+        self.step_node(host, primacy_core::Input::Cluster(facts), output)
     }
 }

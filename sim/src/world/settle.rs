@@ -65,7 +65,7 @@ impl World {
                 || self.forget_lost_store_request(host, output)
                 || self.time_out_overdue_request(host, output)
                 || self.reroute(host, output)
-                || self.confirm_site_options(host, output)
+                || self.confirm_cluster_mode(host, output)
         })
     }
 

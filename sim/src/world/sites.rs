@@ -76,9 +76,9 @@ impl Setup {
     /// Tells a new node the sites, as its agent does.
     pub(super) fn with_sites(&self, node: Node) -> Node {
         let Some(sites) = self.sites() else { return node };
-        let mut options = node.options().clone();
-        options.sites = Some(Arc::new(sites));
-        node.with_options(options)
+        let mut facts = node.cluster().clone();
+        facts.sites = Some(Arc::new(sites));
+        node.with_cluster(facts)
     }
 }
 

@@ -73,6 +73,7 @@ impl World {
     /// An empty cluster: hosts with power, no agent running yet, no data.
     pub fn new(setup: Arc<Setup>) -> World {
         let hosts = (0..setup.configs.len()).map(|host| Host {
+            last_seen: None,
             up: true,
             suspended: false,
             clock: Clock::default(),

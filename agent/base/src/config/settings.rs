@@ -25,7 +25,8 @@ use super::watchdog::{self, WatchdogPolicy};
 use super::{core_config, environment, etcd, literals, managed_etcd, passwords, raw, storage, store_choice};
 use primacy_config::sites;
 use primacy_core::policy::sites::CrossSite;
-use primacy_core::{Config, Name, Options, Span};
+use primacy_core::policy::standby_cluster::timelines_to_skip;
+use primacy_core::{Config, Name, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
 use serde_json::{Value, json};
@@ -70,12 +71,6 @@ pub struct Settings {
     pub methods: Methods,
     /// The configuration of the failover protocol.
     pub core: Config,
-    /// How long a leader in failsafe mode retries its requests for grants, if that is limited.
-    pub retry_timeout: Option<Span>,
-    /// A crashed synchronous primary fails over if that is faster than its recovery.
-    pub crash_failover: bool,
-    /// How long a primary whose lease ends is suspended before it is killed; `None` if it is killed at once.
-    pub suspend_timeout: Option<Span>,
     /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
     pub stale_route_timeout: Span,
     /// The bytes per second at which a candidate routinely loads the primary's pages; `None` without `primacy.warm_standbys`.
@@ -133,26 +128,6 @@ pub struct Bootstrap {
 }
 
 impl Settings {
-    /// The settings of the failover protocol that are not part of [`core`](Settings::core).
-    pub fn options(&self) -> Options {
-        Options {
-            standby_cluster: self.standby_cluster.is_some(),
-            awaits_configuration: true,
-            timelines_to_skip: primacy_core::policy::standby_cluster::timelines_to_skip(
-                &self.scope,
-                &self.name,
-            ),
-            // The leader's keys expire after `ttl`, and only then are routes empty.
-            cut_off_timeout: Some(self.core.ttl + primacy_core::Span::secs(20)),
-            crash_failover: self.crash_failover,
-            suspend_timeout: self.suspend_timeout,
-            retry_timeout: self.retry_timeout,
-            bootstrap_from_backup: self.methods.bootstrap.is_some(),
-            clone_without_leader: self.methods.replica.iter().any(Method::needs_no_leader),
-            ..Options::default()
-        }
-    }
-
     /// The REST endpoint of the member that the configuration describes, if it describes one.
     pub fn own_endpoint(&self) -> Option<Endpoint> {
         (!self.client_only).then(|| self.rest.endpoint())
@@ -268,7 +243,7 @@ fn build(
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
     let prefix = prefix(file.namespace(), &scope);
-    let core = core_config::config(&name, &file, &mut errors);
+    let mut core = core_config::config(&name, &file, document, &mut errors);
     let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
     let store =
         store.unwrap_or_else(|| etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes));
@@ -294,7 +269,9 @@ fn build(
     let stale_route_timeout = stale_route_timeout(&dynamic["primacy"], &mut errors);
     let warming_rate = warming_rate(&dynamic["primacy"], &mut errors);
     let cross_site = sites::cross_site(&dynamic["synchronous_cross_site"], &mut errors);
-    let suspend_timeout = core_config::suspend_timeout(document, &mut errors);
+    core.timelines_to_skip = timelines_to_skip(&scope, &core.me);
+    core.bootstrap_from_backup = methods.bootstrap.is_some();
+    core.clone_without_leader = methods.replica.iter().any(Method::needs_no_leader);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -319,9 +296,6 @@ fn build(
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
         dynamic: initial_dynamic(document, &core, file.bootstrap.dcs.loop_wait().max(1)),
         core,
-        retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
-        crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
-        suspend_timeout,
         stale_route_timeout,
         warming_rate,
         backup,

@@ -331,7 +331,7 @@ fn initdb_options_accept_numbers_and_null() {
 fn accepts_custom_bootstrap_section() {
     let own = "  method: mine\n  mine: {command: /bin/true}\n  initdb: [";
     let settings = Settings::parse(&GOOD.replace("  initdb: [", own)).expect("a valid file");
-    assert!(settings.options().bootstrap_from_backup && settings.unsupported.is_empty());
+    assert!(settings.core.bootstrap_from_backup && settings.unsupported.is_empty());
 }
 
 #[test]
@@ -509,12 +509,12 @@ fn reads_quarantine_retention() {
 
 #[test]
 fn reads_suspend_timeout() {
-    assert_eq!(good().options().suspend_timeout, Some(Span::secs(30)));
+    assert_eq!(good().core.suspend_timeout, Some(Span::secs(30)));
     let with = |timeout: &str| {
         Settings::parse(&GOOD.replace("tags: ", &format!("primacy: {{suspend_timeout: {timeout}}}\ntags: ")))
     };
-    assert_eq!(with("2min").expect("a valid file").options().suspend_timeout, Some(Span::secs(120)));
-    assert_eq!(with("0").expect("a valid file").options().suspend_timeout, None);
+    assert_eq!(with("2min").expect("a valid file").core.suspend_timeout, Some(Span::secs(120)));
+    assert_eq!(with("0").expect("a valid file").core.suspend_timeout, None);
     for text in ["11min", "-1", "soon"] {
         let errors = with(text).expect_err("an invalid duration").to_string();
         assert!(errors.contains("primacy.suspend_timeout: expected a duration"), "{errors}");

@@ -103,7 +103,7 @@ impl Seen {
     fn election(&self, grounds: Eligibility, node: Option<&Node>) -> Election {
         let last = node.and_then(|node| node.view().quorum_record.as_ref());
         let stays_standby = |node: &Node| {
-            node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
+            node.cluster().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
         let is_recovered = |node: &Node| {
             node.view().epoch() > Epoch(0) && node.view().epoch() == rebuild::last_epoch(node.view())

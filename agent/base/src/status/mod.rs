@@ -466,7 +466,7 @@ mod tests {
     fn the_overview_has_the_findings_of_the_extra_topics() {
         let status = StatusHandle::new().0;
         let config = Config::new("a".into(), Span::secs(5));
-        let node = Node::new(Arc::new(config), Incarnation(1), Default::default());
+        let node = Node::new(Arc::new(config), Incarnation(1), Default::default(), None);
         let own = node.persistent_state().copy;
         status.node.writer().set(Some(Arc::new(node)));
         status.replay_conflict.writer().set(Some("conflict".to_owned()));

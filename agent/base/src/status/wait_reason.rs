@@ -170,7 +170,8 @@ mod tests {
 
     /// The node `b` in such a cluster, and the time of its last input.
     fn node(instance: Instance, leader: &str, electable: &[&str], acks: usize, data: bool) -> (Node, Time) {
-        let mut node = Node::new(Arc::new(Config::new("b".into(), TTL)), Incarnation(1), Default::default());
+        let mut node =
+            Node::new(Arc::new(Config::new("b".into(), TTL)), Incarnation(1), Default::default(), None);
         let lease = LeaseRecord {
             epoch: Epoch(1),
             holder: leader.into(),

@@ -6,7 +6,7 @@ pub mod reader;
 use super::writer::NonBlockingWriter;
 use crate::host::clock::tick;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Config, Event, Incarnation, Input, Node, Options, Time};
+use primacy_core::{Event, Incarnation, Input, Node, Time};
 use primacy_postgres::format;
 use serde::Serialize;
 use serde_json::json;
@@ -66,21 +66,15 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens `path` for appending, and writes the start line from which a replay creates the node.
-    pub fn open(
-        path: &Path,
-        config: &Config,
-        options: &Options,
-        boot: Incarnation,
-        saved: &impl Serialize,
-    ) -> std::io::Result<Journal> {
+    /// Opens `path` for appending, and writes the start line from which a replay creates the new `node`.
+    pub fn open(path: &Path, node: &Node, boot: Incarnation) -> std::io::Result<Journal> {
         let writer = NonBlockingWriter::new("journal", JournalFile::open(path)?)?;
         let batch = Arc::new(Batch { writer, lines: Mutex::default() });
         tokio::spawn(send_periodically(Arc::downgrade(&batch)));
         let journal = Journal { batch, dropped: 0.into(), bytes: 0.into() };
         let mut line = header();
-        line["start"] = json!({"boot": boot, "config": config, "saved": saved});
-        line["options"] = json!(options);
+        line["start"] = json!({"boot": boot, "config": node.config(), "saved": node.persistent_state(), "last_seen": node.last_seen()});
+        line["options"] = json!(node.cluster());
         journal.write(&line);
         Ok(journal)
     }
@@ -89,8 +83,8 @@ impl Journal {
     /// may have deleted the start line.
     pub fn input(&self, now: Time, input: &Input, node: &Node) {
         self.mark_gap(now);
-        if let Input::Configure(config, _) = input {
-            self.write(&json!({"t": now, "config": config, "options": node.options()}));
+        if let Input::Configure(config) = input {
+            self.write(&json!({"t": now, "config": config}));
         } else {
             self.collect(&InputLine { t: now, input });
         }
@@ -223,6 +217,7 @@ impl Write for JournalFile {
 mod tests {
     use super::*;
     use jiff::{SignedDuration, Timestamp};
+    use primacy_core::Config;
     use primacy_core::Span;
     use primacy_core::instance::PersistentState;
 
@@ -232,9 +227,8 @@ mod tests {
         let path = dir.path().join("journal.jsonl");
         let config = Config::new("a".into(), Span::secs(5));
         let saved = PersistentState::default();
-        let journal =
-            Journal::open(&path, &config, &Options::default(), Incarnation(1), &saved).expect("a file");
-        let node = Node::new(Arc::new(config), Incarnation(1), saved);
+        let node = Node::new(Arc::new(config), Incarnation(1), saved, None);
+        let journal = Journal::open(&path, &node, Incarnation(1)).expect("a file");
         let written = || {
             journal.batch.writer.flush(Duration::from_secs(20));
             std::fs::read_to_string(&path)
@@ -274,17 +268,11 @@ mod tests {
     async fn replay_applies_configuration_changes() {
         let path = std::env::temp_dir().join(format!("primacy-journal-{}.jsonl", std::process::id()));
         let config = |ttl| Config::new("a".into(), Span::secs(ttl));
-        let journal = Journal::open(
-            &path,
-            &config(5),
-            &Options::default(),
-            Incarnation(1),
-            &PersistentState::default(),
-        )
-        .expect("a file");
+        let first = Node::new(config(5).into(), Incarnation(1), PersistentState::default(), None);
+        let journal = Journal::open(&path, &first, Incarnation(1)).expect("a file");
         journal.write(&json!({"t": 1_000_000, "input": "wake"}));
-        let node = Node::new(config(30).into(), Incarnation(1), PersistentState::default());
-        journal.input(Time(11_000_000), &Input::Configure(config(30).into(), None), &node);
+        let node = Node::new(config(30).into(), Incarnation(1), PersistentState::default(), None);
+        journal.input(Time(11_000_000), &Input::Configure(config(30).into()), &node);
         journal.batch.writer.flush(Duration::from_secs(20));
         let text = std::fs::read_to_string(&path).expect("the journal");
         std::fs::remove_file(path).expect("removed");

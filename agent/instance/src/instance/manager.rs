@@ -240,7 +240,7 @@ impl primacy_driver::Postgres for InstanceManager {
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
         self.reconfigurer.update_watchdog();
         self.guard.allow_suspension(
-            self.ctx.with_node(|node| node.options().suspend_timeout.is_some()) == Some(true),
+            self.ctx.with_node(|node| node.config().suspend_timeout.is_some()) == Some(true),
         );
         self.guard.arm(epoch, until).await
     }

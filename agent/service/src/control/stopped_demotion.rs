@@ -112,7 +112,7 @@ impl Demoter {
         let stored = self.agent.directory.get().dynamic.clone();
         let section = stored.as_ref().and_then(|stored| stored.section.get(KEY)).unwrap_or(&Value::Null);
         if !matches!(crate::config::StandbyCluster::parse(section), Ok(None)) {
-            return self.agent.status.node_is(|node| node.options().standby_cluster);
+            return self.agent.status.node_is(|node| node.cluster().standby_cluster);
         }
         if is_promotion(request.epoch.max(rebuilt), epoch) {
             tracing::warn!(

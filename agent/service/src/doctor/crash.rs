@@ -78,7 +78,7 @@ impl CrashHandling {
 }
 
 fn reaction(settings: &Settings) -> Reaction {
-    if settings.crash_failover {
+    if settings.core.crash_failover {
         Reaction::FailsOverIfFaster
     } else if settings.core.restarts_max == 0 {
         Reaction::FailsOverAtOnce

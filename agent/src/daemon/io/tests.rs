@@ -9,7 +9,7 @@ fn start() -> (AgentIo, Node) {
     let file = "{scope: x, name: a, restapi: {listen: localhost}, etcd3: {host: localhost}, \
                 postgresql: {listen: localhost, data_dir: /d}}";
     let settings = Settings::parse(file).expect("a valid file");
-    let node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), Default::default());
+    let node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), Default::default(), None);
     let peers = PeerClient::new("x", watch::channel(Credentials::load(&settings.rest)).1);
     let (status, commands) = StatusHandle::new();
     let channels = Channels {

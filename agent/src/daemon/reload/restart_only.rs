@@ -17,6 +17,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.rest.backlog = running.rest.backlog;
     // A reload does not change `paused`: the node learns of maintenance mode through a command.
     settings.core.me = running.core.me.clone();
+    settings.core.timelines_to_skip = running.core.timelines_to_skip;
     settings.core.machine = running.core.machine;
     settings.core.paused = running.core.paused;
     // The watchdog device cannot change at run time, but its timeout follows the new lease duration.

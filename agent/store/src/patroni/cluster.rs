@@ -136,8 +136,12 @@ mod tests {
 
     /// The node `me` after it has received a heartbeat of `leader` at time `received`.
     fn node(me: &str, leader: &str, received: Time) -> Node {
-        let mut node =
-            Node::new(Arc::new(Config::new(me.into(), TTL)), Incarnation(1), PersistentState::default());
+        let mut node = Node::new(
+            Arc::new(Config::new(me.into(), TTL)),
+            Incarnation(1),
+            PersistentState::default(),
+            None,
+        );
         let lease = LeaseRecord {
             epoch: Epoch(3),
             holder: leader.into(),

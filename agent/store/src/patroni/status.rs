@@ -264,6 +264,7 @@ mod tests {
                 Arc::new(Config::new("b".into(), Span::secs(5))),
                 Incarnation(1),
                 PersistentState::default(),
+                None,
             );
             drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
             super::state(&Overview::default(), Some(&node.status(Time(1))))
@@ -284,7 +285,8 @@ mod tests {
             checkpointed: true,
             acks: Default::default(),
         };
-        let mut node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), PersistentState::default());
+        let mut node =
+            Node::new(Arc::new(settings.core.clone()), Incarnation(1), PersistentState::default(), None);
         drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
         let is_unknown = |has_checked: bool, slots: &[&str]| {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();

@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn the_end_of_a_change_of_the_leader_is_sent_without_another_change() {
         let config = primacy_core::Config::new("a".into(), Span::secs(5));
-        let node = Node::new(config.into(), primacy_core::Incarnation(1), Default::default());
+        let node = Node::new(config.into(), primacy_core::Incarnation(1), Default::default(), None);
         let directory = Directory::default();
         let (sender, mut receiver) = watch::channel(Published::default());
         directory

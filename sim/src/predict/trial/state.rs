@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, Durations, Member};
 use crate::rng::Rng;
 use crate::run::Run;
 use crate::world::enumerate::Bounds;
-use crate::world::event::{Event, Fault, HostId};
+use crate::world::event::{Event, HostId};
 use crate::world::postgres::Process;
 use crate::world::{Setup, StepOutput, World};
 use primacy_core::quorum::SyncStandbys;
@@ -171,18 +171,6 @@ impl Trial {
 
     pub(super) fn apply(&mut self, event: &Event) {
         self.change(|world, output| world.apply(event, output));
-        if let Event::Fault(Fault::AgentStarts(host) | Fault::HostStarts(host)) = *event {
-            let member = &self.cluster.members[usize::from(host)];
-            self.run.world.set_options(host, |options| {
-                options.crash_failover = member.crash_failover;
-                options.suspend_timeout = member.suspend_timeout;
-            });
-            let timeout = member.retry_timeout;
-            self.change(|world, output| {
-                world.set_retry_timeout(host, timeout, output);
-                true
-            });
-        }
     }
 
     pub(super) fn feed(&mut self, host: HostId, input: Input) {

@@ -144,9 +144,12 @@ impl Replay {
         if let Some(node) = line.start.or(line.snapshot) {
             *self = Replay { node: Some(*node), outputs: None };
         }
-        if let Some((node, input)) = self.node.as_mut().zip(line.input) {
+        if let Some(node) = &mut self.node
+            && !line.inputs.is_empty()
+        {
             // The inputs of another core version can contradict this core's decisions, and then fail its assertions.
-            match catch_unwind(AssertUnwindSafe(|| node.step(line.t, input))) {
+            let step_all = || line.inputs.into_iter().flat_map(|input| node.step(line.t, input)).collect();
+            match catch_unwind(AssertUnwindSafe(step_all)) {
                 Ok(outputs) => self.outputs = Some(outputs),
                 Err(_) => return *self = Replay::default(),
             }

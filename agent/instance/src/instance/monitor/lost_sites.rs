@@ -47,7 +47,7 @@ impl LostSites {
         acks: &SyncStandbys,
         end: Lsn,
     ) {
-        let sites = ctx.with_node(|node| node.options().sites.clone()).flatten();
+        let sites = ctx.with_node(|node| node.cluster().sites.clone()).flatten();
         let settings = ctx.settings();
         let home = sites.as_deref().and_then(|sites| Home::of(sites, &settings.name));
         let is_watched = |name: &Name| home.is_some_and(|home| home.replaces_early(name));

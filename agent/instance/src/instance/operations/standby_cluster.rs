@@ -120,7 +120,7 @@ async fn methods_and_source(ctx: &Context) -> Result<(Vec<Method>, Option<Upstre
 /// Whether this member closes its WAL sources in order to promote its standby cluster.
 fn is_promoting_cluster(ctx: &Context) -> bool {
     ctx.is_standby_cluster()
-        && ctx.with_node(|node| node.lease().is_some() && !node.options().standby_cluster) == Some(true)
+        && ctx.with_node(|node| node.lease().is_some() && !node.cluster().standby_cluster) == Some(true)
 }
 
 /// Stops streaming and archive restore. Before the promotion of a standby cluster, first fetches the upstream's remaining WAL.

@@ -127,7 +127,7 @@ impl Router {
         }
         let mut reports = self.ctx.directory.get().reports();
         reports.insert(settings.name.clone(), own);
-        let sites = self.ctx.with_node(|node| node.options().sites.clone()).flatten();
+        let sites = self.ctx.with_node(|node| node.cluster().sites.clone()).flatten();
         let topology = Topology::new(leader.clone(), epoch, reports).with_sites(sites.as_deref());
         match self.ctx.with_node(|node| Commits::new(&settings.core, node.view(), false)) {
             Some(commits) => topology.with_commits(commits),
@@ -155,7 +155,7 @@ pub(crate) fn followers(
     ctx.with_node(|node| {
         let mut commits = Commits::new(&settings.core, node.view(), commits_wait);
         commits.remote_apply = level.is_some_and(|level| level.eq_ignore_ascii_case("remote_apply"));
-        topology.with_sites(node.options().sites.as_deref()).followers(connected, node.view(), commits)
+        topology.with_sites(node.cluster().sites.as_deref()).followers(connected, node.view(), commits)
     })
     .unwrap_or_default()
 }

@@ -377,7 +377,7 @@ fn lacks_standby_leader(node: &Node) -> bool {
     let is_new = node.view().highest_epoch().max(node.persistent_state().highest) == Epoch(0);
     let has_leader =
         node.view().lease.as_ref().is_some_and(|it| it.released.is_none() && now() < node.lease_expiry(it));
-    node.options().standby_cluster && (is_new || is_standby_cluster(node.view())) && !has_leader
+    node.cluster().standby_cluster && (is_new || is_standby_cluster(node.view())) && !has_leader
 }
 
 /// Whether the WAL of `instance` ends on an earlier timeline than that of `epoch`.

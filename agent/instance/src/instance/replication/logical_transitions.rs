@@ -24,7 +24,7 @@ pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> 
         postgres.set_slot_synced(name, !plan.cascaded).await?;
     }
     // Without a leader this member may lead again, and its configuration may be outdated.
-    if (leader.is_some() || ctx.settings().options().standby_cluster) && !ctx.in_maintenance() {
+    if (leader.is_some() || ctx.settings().standby_cluster.is_some()) && !ctx.in_maintenance() {
         remove_unwanted(ctx, plan).await?;
     }
     let is_needed = |name: &&String| {

@@ -104,7 +104,7 @@ impl LogicalUpkeep {
         found: &Findings,
     ) -> Result<(), Error> {
         self.drop_unwanted(ctx, topic, plan, found).await?;
-        if found.local.timeline.is_none() || ctx.settings().options().standby_cluster {
+        if found.local.timeline.is_none() || ctx.settings().standby_cluster.is_some() {
             return Ok(());
         }
         let before = ctx.postgres.recorded_logical_slots(probe_deadline()).await?;

@@ -105,6 +105,6 @@ fn placement(settings: &Settings, view: &View, contents: &Contents) -> Placement
         topology: Topology::new(leader.clone(), view.epoch(), reports),
         leader,
         no_failover: no_failover.collect(),
-        standby_cluster: settings.options().standby_cluster,
+        standby_cluster: settings.standby_cluster.is_some(),
     }
 }
