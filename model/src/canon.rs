@@ -86,11 +86,14 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
     }
     for at in 0..world.flights.len() {
         // The timestamp in a failsafe request is on the sender's clock.
-        let host =
-            if let Message::Plea { by, .. } = world.flights[at].cargo { by } else { world.flights[at].host };
+        let host = if let Message::FailsafeRequest { by, .. } = world.flights[at].message {
+            by
+        } else {
+            world.flights[at].host
+        };
         let counts = world.setup.configs[usize::from(host)].lease_duration();
         t.enter(host, world.local(host));
-        match &mut world.flights[at].cargo {
+        match &mut world.flights[at].message {
             Message::Ask(op, request) => {
                 t.op(op);
                 visit_request(request, t);
@@ -107,13 +110,13 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
             Message::Arm(_, until) => t.kill_deadline(until),
             Message::Guard(primacy_core::Guard::Armed { until, .. }) => t.kill_deadline(until),
             Message::Guard(primacy_core::Guard::Idle | primacy_core::Guard::Lost) => {}
-            Message::Plea { asked, command, .. } => {
+            Message::FailsafeRequest { asked, command, .. } => {
                 t.past(asked, counts);
                 if let Command::FailsafeRequest { nonce, .. } = command {
                     t.nonce(nonce);
                 }
             }
-            Message::Promise(grant) => t.past(&mut grant.asked, counts),
+            Message::Grant(grant) => t.past(&mut grant.asked, counts),
             Message::Pause(_) => {}
         }
     }
@@ -152,8 +155,8 @@ fn normalize_rest(world: &mut World) {
     }
     world.flights.sort_by_cached_key(|envelope| {
         // Messages within a host keep their order.
-        let local = matches!(envelope.cargo, Message::Done(..) | Message::Guard(_) | Message::Arm(..));
-        (envelope.host, !local, if local { 0 } else { number(&envelope.cargo) })
+        let local = matches!(envelope.message, Message::Done(..) | Message::Guard(_) | Message::Arm(..));
+        (envelope.host, !local, if local { 0 } else { number(&envelope.message) })
     });
     for (id, envelope) in (0..).zip(&mut world.flights) {
         envelope.id = id;

@@ -47,7 +47,7 @@ pub(crate) fn trace(spec: &WorldSpec, state: &World) -> Vec<String> {
     let mut observe = |event: &Event, output: &StepOutput| {
         lines.push(event.to_string());
         lines.extend(
-            output.told.iter().map(|(host, emitted)| format!("  {}: {emitted}", spec.name_of(*host))),
+            output.events.iter().map(|(host, emitted)| format!("  {}: {emitted}", spec.name_of(*host))),
         );
     };
     // The caller has already reported the result.
@@ -97,7 +97,7 @@ fn repair(world: &mut World) {
 fn delivers_quorum_record(world: &World, event: &Event) -> bool {
     let Event::Deliver(id) = event else { return false };
     let Some(envelope) = world.flights.iter().find(|envelope| envelope.id == *id) else { return false };
-    let Message::Ask(_, Request::Transact(txn)) = &envelope.cargo else { return false };
+    let Message::Ask(_, Request::Transact(txn)) = &envelope.message else { return false };
     !envelope.stalled && txn.put.iter().any(|record| matches!(record, Record::Quorum(_)))
 }
 
@@ -107,7 +107,7 @@ fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
     let progresses = |event: &Event| {
         matches!(
             event,
-            Event::Look(_)
+            Event::Probe(_)
                 | Event::Contact(..)
                 | Event::Deliver(_)
                 | Event::Perform(..)

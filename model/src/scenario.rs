@@ -132,11 +132,11 @@ fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>
 fn link(world: &World, id: MessageId) -> Option<(Site, Site)> {
     let envelope = world.flights.iter().find(|envelope| envelope.id == id)?;
     let host: HostId = envelope.host;
-    match envelope.cargo {
+    match envelope.message {
         Message::Ask(..) => Some((Site::Host(host), Site::Store)),
         Message::Answer(..) | Message::News(_) | Message::Pause(_) => Some((Site::Store, Site::Host(host))),
-        Message::Plea { by, .. } => Some((Site::Host(by), Site::Host(host))),
-        Message::Promise(ref grant) => {
+        Message::FailsafeRequest { by, .. } => Some((Site::Host(by), Site::Host(host))),
+        Message::Grant(ref grant) => {
             world.setup.host(&grant.member).map(|by| (Site::Host(by), Site::Host(host)))
         }
         Message::Done(..) | Message::Arm(..) | Message::Guard(_) => None,

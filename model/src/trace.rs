@@ -39,7 +39,9 @@ pub(crate) fn step(
     lines.extend(spec.simultaneous(before, event).iter().map(|fault| format!("and {fault}")));
     let after = match spec.next(before, event) {
         Next::World(after, output) => {
-            lines.extend(output.told.iter().map(|(host, told)| format!("  {}: {told}", spec.name_of(*host))));
+            lines.extend(
+                output.events.iter().map(|(host, told)| format!("  {}: {told}", spec.name_of(*host))),
+            );
             Some(after)
         }
         Next::Assertion(description) => {
@@ -70,17 +72,17 @@ fn describe(world: &World, event: &Event) -> String {
 /// The network link over which a message travels, if a cut can still stop it.
 fn link(envelope: &Envelope) -> Option<(Site, Site)> {
     let host = Site::Host(envelope.host);
-    match envelope.cargo {
+    match envelope.message {
         Message::Ask(..) => Some((host, Site::Store)),
         Message::Answer(..) | Message::News(_) | Message::Pause(_) => Some((Site::Store, host)),
-        Message::Plea { by, .. } => Some((Site::Host(by), host)),
-        Message::Promise(_) | Message::Done(..) | Message::Arm(..) | Message::Guard(_) => None,
+        Message::FailsafeRequest { by, .. } => Some((Site::Host(by), host)),
+        Message::Grant(_) | Message::Done(..) | Message::Arm(..) | Message::Guard(_) => None,
     }
 }
 
 fn message(envelope: &Envelope) -> String {
     let host = name(envelope.host);
-    match &envelope.cargo {
+    match &envelope.message {
         Message::Ask(_, Request::Read) => format!("a store read by {host}"),
         Message::Ask(_, Request::Transact(txn)) => {
             let records: Vec<_> = txn.put.iter().map(record).collect();
@@ -99,8 +101,8 @@ fn message(envelope: &Envelope) -> String {
         Message::Arm(..) => format!("a kill deadline for the guard of {host}"),
         Message::Guard(_) => format!("the status of the guard of {host}"),
         Message::Pause(_) => format!("the maintenance setting for {host}"),
-        Message::Plea { by, .. } => format!("a failsafe request from {} to {host}", name(*by)),
-        Message::Promise(grant) => format!("a failsafe grant from {} to {host}", grant.member),
+        Message::FailsafeRequest { by, .. } => format!("a failsafe request from {} to {host}", name(*by)),
+        Message::Grant(grant) => format!("a failsafe grant from {} to {host}", grant.member),
     }
 }
 

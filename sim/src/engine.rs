@@ -49,15 +49,15 @@ impl Engine {
         }
         let (run, added) = self.seeded_run(seed, &plan, with_trace).with_bias(seed);
         let outcome = self.finish(seed, run);
-        plan.troubles.append(&mut added.lock().expect("no holder of the lock panics"));
+        plan.faults.append(&mut added.lock().expect("no holder of the lock panics"));
         (plan, outcome)
     }
 
     /// Runs a plan and records it for a picture.
     pub fn record(self, seed: u64, plan: &Plan) -> Recording {
         let mut run = self.seeded_run(seed, plan, false);
-        run.film = Some(Recording::default());
-        self.finish(seed, run).film.unwrap_or_default()
+        run.recording = Some(Recording::default());
+        self.finish(seed, run).recording.unwrap_or_default()
     }
 
     /// Runs a plan with configuration changes, for any seed.
@@ -67,9 +67,9 @@ impl Engine {
 
     fn new_run(self, seed: u64, plan: &Plan, with_trace: bool) -> Run {
         if DEFAULT_SEEDS.contains(&seed) {
-            let mut members = MemberSettings::defaults(plan.knobs.hosts());
+            let mut members = MemberSettings::defaults(plan.settings.hosts());
             for (host, member) in (0..).zip(&mut members).filter(|_| self == Engine::World) {
-                member.config.me = plan::member_name(seed, &plan.knobs, host, &member.config.me);
+                member.config.me = plan::member_name(seed, &plan.settings, host, &member.config.me);
             }
             return Run::routine(seed, plan, &members, self == Engine::Driver, with_trace);
         }
@@ -118,7 +118,7 @@ fn with_settings(seed: u64, run: Run) -> Run {
 mod tests {
     use super::*;
     use crate::invariants::first_violation;
-    use crate::plan::Knobs;
+    use crate::plan::PlanSettings;
     use crate::reconfiguration;
 
     #[test]
@@ -126,9 +126,9 @@ mod tests {
         let mut added = 0;
         for seed in plan::BIASED_SEEDS.take(12) {
             let (plan, biased) = Engine::World.run_seed(seed, 300_000, true);
-            added += plan.troubles.len() - plan::from_seed(seed, 300_000).troubles.len();
+            added += plan.faults.len() - plan::from_seed(seed, 300_000).faults.len();
             let again = Engine::World.run(seed, &plan, true);
-            assert_eq!((again.fingerprint, again.story), (biased.fingerprint, biased.story), "seed {seed}");
+            assert_eq!((again.fingerprint, again.trace), (biased.fingerprint, biased.trace), "seed {seed}");
         }
         assert!(added > 50, "only {added} faults were added");
     }
@@ -139,7 +139,7 @@ mod tests {
         let mut violations = 0;
         for seed in 0..60 {
             let mut plan = plan::from_seed(seed, 300_000);
-            plan.knobs.clock_ppm = vec![-300_000, 0, -150_000];
+            plan.settings.clock_ppm = vec![-300_000, 0, -150_000];
             let mut run = Run::new(seed, &plan, false, false);
             while run.due().is_some() {
                 let steps = run.steps();
@@ -155,15 +155,19 @@ mod tests {
 
     #[test]
     fn config_changes_alone_cause_no_failover() {
-        let plan =
-            Plan { knobs: Knobs::quiet(5_000), troubles: Vec::new(), length_ms: 200_000, bereaved: false };
+        let plan = Plan {
+            settings: PlanSettings::quiet(5_000),
+            faults: Vec::new(),
+            length_ms: 200_000,
+            loses_leader: false,
+        };
         for (engine, seeds) in [(Engine::World, 0..20), (Engine::Driver, 20..25)] {
             for seed in seeds {
-                let Outcome { counts, violation, story: trace, .. } =
+                let Outcome { counts, violation, trace, .. } =
                     engine.run_with_config_changes(seed, &plan, true);
                 assert_eq!(violation, None, "seed {seed}: {trace}");
-                assert!(counts.told[reconfiguration::LABEL] > 9, "seed {seed}: {trace}");
-                assert_eq!((counts.told["became primary"], counts.lost), (1, 0), "seed {seed}: {trace}");
+                assert!(counts.events[reconfiguration::LABEL] > 9, "seed {seed}: {trace}");
+                assert_eq!((counts.events["became primary"], counts.lost), (1, 0), "seed {seed}: {trace}");
             }
         }
     }

@@ -34,7 +34,7 @@ pub struct ReplayReport {
     /// The differences between the core and the journal, with their line numbers.
     pub wrong: Vec<String>,
     /// The trace of the replay, if it was requested.
-    pub story: Option<String>,
+    pub trace: Option<String>,
     /// The number of lines skipped because they follow a gap, or because the agent's start is not in the
     /// journal.
     pub passed_over: u64,
@@ -146,7 +146,7 @@ impl ReplayReport {
         let started = *agent.started.get_or_insert(now);
         for output in outputs {
             let Output::Event(event) = output else { continue };
-            if let Some(trace) = &mut self.story {
+            if let Some(trace) = &mut self.trace {
                 let (since, name) = (now.since(started), &agent.node.config().me);
                 trace.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
             }
@@ -175,7 +175,7 @@ pub fn replay(files: &[PathBuf], trace: bool) -> Result<ReplayReport> {
         let complete = text.rfind('\n').map_or("", |end| &text[..=end]);
         journals.entry(agent).or_default().push_str(complete);
     }
-    let mut report = ReplayReport { story: trace.then(String::new), ..ReplayReport::default() };
+    let mut report = ReplayReport { trace: trace.then(String::new), ..ReplayReport::default() };
     for (agent, text) in &journals {
         let before = report.wrong.len();
         report.journal(text).with_context(|| agent.display().to_string())?;
@@ -198,7 +198,7 @@ pub fn command(files: &[PathBuf], trace: bool) -> Result<()> {
             println!("{}: {note}", file.display());
         }
     }
-    print!("{}", report.story.as_deref().unwrap_or_default());
+    print!("{}", report.trace.as_deref().unwrap_or_default());
     println!(
         "{} agent starts, {} inputs; {} lines skipped, {} gaps",
         report.lives, report.inputs, report.passed_over, report.lost
@@ -249,7 +249,7 @@ mod tests {
     }
 
     fn replay_text(text: &str) -> ReplayReport {
-        let mut replayed = ReplayReport { story: Some(String::new()), ..ReplayReport::default() };
+        let mut replayed = ReplayReport { trace: Some(String::new()), ..ReplayReport::default() };
         replayed.journal(text).unwrap();
         replayed
     }
@@ -264,7 +264,7 @@ mod tests {
             "{:?}",
             report.moves
         );
-        let trace = report.story.unwrap();
+        let trace = report.trace.unwrap();
         assert!(trace.contains("0.000004s a ") && trace.contains("operator"), "{trace}");
     }
 

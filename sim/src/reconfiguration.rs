@@ -6,7 +6,7 @@
 //! I27: a delivered configuration is in effect at once (lease timings may await a heartbeat or the end of maintenance mode),
 //! causes no role change in a working cluster, and never shortens a lease that is held.
 
-use crate::plan::{CHANGE_SEEDS, HOSTS_MAX, Knobs, name};
+use crate::plan::{CHANGE_SEEDS, HOSTS_MAX, PlanSettings, name};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
@@ -121,11 +121,11 @@ impl Reconfiguration {
     }
 
     /// Generates the changes for a fault phase of `length_ms` milliseconds.
-    pub(crate) fn new(seed: u64, knobs: &Knobs, length_ms: u64) -> Reconfiguration {
+    pub(crate) fn new(seed: u64, settings: &PlanSettings, length_ms: u64) -> Reconfiguration {
         let mut changes = Reconfiguration {
             rng: Rng::new(seed.rotate_left(48)),
-            hosts: knobs.hosts(),
-            max_standbys: usize::from(knobs.hosts().saturating_sub(1 + u8::from(knobs.strict))),
+            hosts: settings.hosts(),
+            max_standbys: usize::from(settings.hosts().saturating_sub(1 + u8::from(settings.strict))),
             replication: None,
             edits: Vec::new(),
             retry_timeout: Rng::new(seed.rotate_left(52)).permille(500).then_some(Span::secs(1)),
@@ -136,7 +136,7 @@ impl Reconfiguration {
         loop {
             // One change in three follows the previous one closely enough to overlap with its lease transition.
             let is_close = changes.rng.permille(333) || CHANGE_SEEDS.contains(&seed);
-            let max_gap_ms = if is_close { knobs.ttl_ms } else { 40_000 };
+            let max_gap_ms = if is_close { settings.ttl_ms } else { 40_000 };
             start += changes.rng.between(0, max_gap_ms * 1_000);
             if start >= length_ms * 1_000 {
                 return changes;
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn detects_kill_deadline_beyond_the_lease() {
-        let mut changes = Reconfiguration::new(0, &Knobs::quiet(5_000), 0);
+        let mut changes = Reconfiguration::new(0, &PlanSettings::quiet(5_000), 0);
         let mut world = with_primary();
         for (until, violates) in [(5_000_000, false), (5_000_001, true)] {
             world.host(0).guard = SimGuard::Armed { epoch: Epoch(1), until: Time(until) };

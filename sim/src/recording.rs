@@ -1,7 +1,6 @@
 //! Records the state of a run over time for a picture. Only runs that are drawn pay this cost.
 
 use crate::invariants::Violation;
-use crate::plan::HOSTS;
 use crate::schedule::Schedule;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId, Site, name};
@@ -15,8 +14,8 @@ const AFTERMATH_US: u64 = 2_000_000;
 /// The recorded history of a run. All times are true time in microseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
-    /// The first three hosts. [`Recording::lanes`] returns all of them.
-    pub hosts: [Lane; HOSTS as usize],
+    /// The history of each host, in order.
+    pub lanes: Vec<Lane>,
     /// The leader according to the store.
     pub lease: Track,
     /// Outages of the store.
@@ -26,7 +25,7 @@ pub struct Recording {
     /// The first violation and its time.
     pub violation: Option<(u64, Violation)>,
     /// The trace.
-    pub told: Vec<TraceLine>,
+    pub trace: Vec<TraceLine>,
     /// When the run ended.
     pub end: u64,
 }
@@ -35,7 +34,7 @@ pub struct Recording {
 #[derive(Clone, Debug, Default)]
 pub struct Lane {
     /// The host's ongoing faults.
-    pub troubles: Track,
+    pub faults: Track,
     /// The role of its node.
     pub role: Track,
     /// The state of its PostgreSQL.
@@ -47,10 +46,6 @@ pub struct Lane {
     /// When commits were acknowledged.
     pub commits: Vec<u64>,
     acknowledged: Option<u64>,
-    /// Set if the cluster has fewer hosts.
-    is_unused: bool,
-    /// In the third lane, those of any further hosts. The type of [`Recording::hosts`] is part of the released interface.
-    further: Vec<Lane>,
 }
 
 /// The history of one property, without states that lasted no time.
@@ -78,7 +73,7 @@ pub struct TraceLine {
     /// The lane in which the line is marked, if any.
     pub place: Option<Site>,
     /// True for a fault or repair; false for an event or reply of the node in `place`.
-    pub trouble: bool,
+    pub is_fault: bool,
     /// The text of the line.
     pub what: String,
 }
@@ -128,12 +123,6 @@ impl Lane {
 }
 
 impl Recording {
-    /// The history of each host, in order.
-    pub fn lanes(&self) -> impl Iterator<Item = &Lane> {
-        let [.., third] = &self.hosts;
-        self.hosts.iter().filter(|lane| !lane.is_unused).chain(&third.further)
-    }
-
     /// Whether the recorded run should continue at time `now`.
     pub(crate) fn continues_at(&self, now: u64) -> bool {
         self.violation.as_ref().is_none_or(|(at, _)| now < at + AFTERMATH_US)
@@ -143,10 +132,10 @@ impl Recording {
     pub(crate) fn add_line(&mut self, at: u64, place: Option<Site>, text: &str) {
         let fault = text.strip_prefix("  ! ");
         let event = text.split_once(' ').map_or(text, |(_, event)| event);
-        self.told.push(TraceLine {
+        self.trace.push(TraceLine {
             at,
             place,
-            trouble: fault.is_some(),
+            is_fault: fault.is_some(),
             what: fault.unwrap_or(event).to_owned(),
         });
     }
@@ -160,20 +149,16 @@ impl Recording {
         let leader = lease.filter(|lease| lease.released.is_none());
         self.lease.record(now, leader.map(|r| ("lease", format!("{}, epoch {}", r.holder, r.epoch))));
         let members = usize::from(members(world));
-        self.hosts.iter_mut().skip(members).for_each(|lane| lane.is_unused = true);
-        let mut further = std::mem::take(&mut self.hosts[2].further);
-        further.resize_with(members.saturating_sub(self.hosts.len()), Lane::default);
-        for (host, (lane, machine)) in (0..).zip(self.hosts.iter_mut().chain(&mut further).zip(&world.hosts))
-        {
+        self.lanes.resize_with(members, Lane::default);
+        for (host, (lane, machine)) in (0..).zip(self.lanes.iter_mut().zip(&world.hosts)) {
             let faults = active_faults(world, schedule, host).join(", ");
-            lane.troubles.record(now, (!faults.is_empty()).then_some(("fault", faults)));
+            lane.faults.record(now, (!faults.is_empty()).then_some(("fault", faults)));
             lane.role.record(now, machine.node().filter(|_| machine.up).map(|node| role(node.role())));
             lane.postgres.record(now, postgres(world, host));
             let holds = leader.is_some_and(|lease| lease.holder == *world.setup.name(host));
             lane.record_leases(now, machine, holds);
             lane.record_commits(world, host);
         }
-        self.hosts[2].further = further;
     }
 }
 
@@ -293,7 +278,7 @@ fn active_faults(world: &World, schedule: &Schedule, host: HostId) -> Vec<String
 pub(crate) fn marker_site(event: &Event) -> Option<Site> {
     match event {
         Event::GuardFires(host)
-        | Event::LookFails(host)
+        | Event::ProbeFails(host)
         | Event::Operate(host, _)
         | Event::Fail(host, _)
         | Event::Unheard(host, _)

@@ -87,7 +87,7 @@ pub fn all(directory: &Path) -> Result<Vec<(String, SavedPlan)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Knobs, PlannedFault};
+    use crate::plan::{PlanSettings, PlannedFault};
 
     #[test]
     fn saved_plans_pass() {
@@ -129,14 +129,14 @@ mod tests {
 
     /// A plan that must fail: a lease gives no protection if a clock is far slower than the configured limit.
     fn failing_plan() -> SavedPlan {
-        let mut knobs = Knobs::quiet(5_000);
-        knobs.clock_ppm = vec![-600_000, -600_000, 0];
+        let mut settings = PlanSettings::quiet(5_000);
+        settings.clock_ppm = vec![-600_000, -600_000, 0];
         let cut = |host| PlannedFault {
             at_ms: 9_000,
             for_ms: 20_000,
             what: format!("host isolated {host}").parse().unwrap(),
         };
-        let plan = Plan { knobs, troubles: vec![cut("a")], length_ms: 30_000, bereaved: false };
+        let plan = Plan { settings, faults: vec![cut("a")], length_ms: 30_000, loses_leader: false };
         SavedPlan { why: "a clock at half speed".into(), engine: Engine::World, seed: 0, plan }
     }
 

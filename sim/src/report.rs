@@ -33,14 +33,14 @@ pub(crate) fn failure_with_replay(
     let mut line = |line: String| writeln!(text, "{line}").expect("writing to a string");
     line(format!("FAILED  seed {seed}  {description}  at {at:.3}s, step {}", outcome.counts.steps));
     let shown = shrunk.unwrap_or(plan);
-    line(format!("plan    {}", shown.knobs));
+    line(format!("plan    {}", shown.settings));
     line(match shrunk {
         Some(shrunk) => {
-            format!("        {} faults, shrunk to these {}:", plan.troubles.len(), shrunk.troubles.len())
+            format!("        {} faults, shrunk to these {}:", plan.faults.len(), shrunk.faults.len())
         }
-        None => format!("        {} faults:", plan.troubles.len()),
+        None => format!("        {} faults:", plan.faults.len()),
     });
-    let mut faults: Vec<_> = shown.troubles.iter().collect();
+    let mut faults: Vec<_> = shown.faults.iter().collect();
     faults.sort_by_key(|fault| fault.at_ms);
     for fault in faults {
         line(format!("        {fault}"));
@@ -48,11 +48,11 @@ pub(crate) fn failure_with_replay(
     if let Some(legend) = crate::plan::host_legend(seed) {
         line(format!("        ({legend})"));
     }
-    if outcome.counts.told.contains_key(reconfiguration::LABEL) {
+    if outcome.counts.events.contains_key(reconfiguration::LABEL) {
         line("        and the seed's configuration changes, which the trace shows".to_owned());
     }
     if shrunk.is_some() {
-        let trace: Vec<_> = outcome.story.lines().collect();
+        let trace: Vec<_> = outcome.trace.lines().collect();
         for trace_line in &trace[trace.len().saturating_sub(TRACE_LINES)..] {
             line(format!("   {trace_line}"));
         }
@@ -112,8 +112,8 @@ pub fn add(total: &mut Counts, part: &Counts) {
     total.steps += part.steps;
     total.commits += part.commits;
     total.lost += part.lost;
-    sum(&mut total.told, &part.told);
-    sum(&mut total.troubles, &part.troubles);
+    sum(&mut total.events, &part.events);
+    sum(&mut total.faults, &part.faults);
     sum(&mut total.roles, &part.roles);
     for (step, count) in &part.moves {
         *total.moves.entry(*step).or_default() += count;
@@ -122,7 +122,7 @@ pub fn add(total: &mut Counts, part: &Counts) {
 
 /// The number of early failovers, and that of all takeovers.
 pub fn early_takeovers(counts: &Counts) -> [u64; 2] {
-    ["early failover", "takeover"].map(|label| counts.told.get(label).copied().unwrap_or(0))
+    ["early failover", "takeover"].map(|label| counts.events.get(label).copied().unwrap_or(0))
 }
 
 /// The main figures of runs that have passed, in which every loss is therefore a permitted one.
@@ -151,8 +151,8 @@ pub fn counts(counts: &Counts) -> String {
     format!(
         "{}events    {}\nfaults    {}\nroles     {} (at the end of a run)\n",
         summary(counts),
-        list(&counts.told),
-        list(&counts.troubles),
+        list(&counts.events),
+        list(&counts.faults),
         list(&counts.roles)
     )
 }
@@ -160,7 +160,7 @@ pub fn counts(counts: &Counts) -> String {
 /// The line of a sweep that says for how many promotions in synchronous mode some commits were exempt from invariant I4.
 pub fn excused_share(counts: &Counts) -> String {
     let [checked, excused, forced] = [CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION]
-        .map(|label| counts.told.get(label).copied().unwrap_or(0));
+        .map(|label| counts.events.get(label).copied().unwrap_or(0));
     let (total, share) = (checked + excused, 100.0 * excused as f64 / (checked + excused).max(1) as f64);
     format!(
         "excused   {excused} of {total} synchronous promotions ({share:.1} %), and {forced} that an operator forced"
@@ -211,12 +211,12 @@ pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
         .chain(&[(crate::run::CRASH_FAILOVER, 150), (crate::conformance::LABELS[0], 250_000)])
         .filter_map(|(label, per_thousand)| {
             let (reached, mean) =
-                (counts.told.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
+                (counts.events.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
             let floor = mean.saturating_sub(3 * mean.isqrt());
             (reached < floor).then(|| format!("{label}: {reached}, at least {floor} expected"))
         });
     let mut missed: Vec<_> = missed.collect();
-    let changes = counts.told.get(reconfiguration::LABEL).copied().unwrap_or(0);
+    let changes = counts.events.get(reconfiguration::LABEL).copied().unwrap_or(0);
     // A quarter of the seeds deliver some 50 configuration changes each, so one per seed is far below the mean.
     if changes < seeds {
         missed.push(format!("{}: {changes}, at least {seeds} expected", reconfiguration::LABEL));

@@ -2,7 +2,7 @@
 
 use crate::checkout;
 use crate::invariants::progress;
-use crate::plan::{FaultKind, HOSTS, Knobs, Plan, name};
+use crate::plan::{FaultKind, HOSTS, Plan, PlanSettings, name};
 use crate::run::{self, Outcome, Run, finish};
 use crate::world::World;
 use crate::world::event::HostId;
@@ -19,7 +19,7 @@ pub struct ScenarioResult {
     /// The outcome of the run.
     pub outcome: Outcome,
     /// The trace from the first fault on.
-    pub told: String,
+    pub trace: String,
     /// Violated invariants and unmet expectations. A differing trace is not included.
     pub wrong: Vec<String>,
 }
@@ -140,8 +140,8 @@ pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
     let from = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
     let outcome = finish(run);
     let failures = check_expectations(scenario, primary, &outcome);
-    let actual = trace_since(&outcome.story, from);
-    Ok(ScenarioResult { outcome, told: actual, wrong: failures })
+    let actual = trace_since(&outcome.trace, from);
+    Ok(ScenarioResult { outcome, trace: actual, wrong: failures })
 }
 
 /// Creates a run with the scenario's settings but none of its faults.
@@ -150,8 +150,12 @@ pub(crate) fn new_run(scenario: &Scenario, with_trace: bool) -> Run {
 }
 
 fn plan_of(scenario: &Scenario) -> Plan {
-    let knobs = Knobs { acks: scenario.acks, failsafe: scenario.failsafe, ..Knobs::quiet(scenario.ttl_ms) };
-    Plan { knobs, troubles: Vec::new(), length_ms: scenario.lasts_ms, bereaved: false }
+    let settings = PlanSettings {
+        acks: scenario.acks,
+        failsafe: scenario.failsafe,
+        ..PlanSettings::quiet(scenario.ttl_ms)
+    };
+    Plan { settings, faults: Vec::new(), length_ms: scenario.lasts_ms, loses_leader: false }
 }
 
 /// Advances the run to the start time of a step and schedules its fault.
@@ -194,7 +198,7 @@ fn in_role(world: &World, role: &str) -> Result<String, String> {
 fn check_expectations(scenario: &Scenario, first: Option<HostId>, outcome: &Outcome) -> Vec<String> {
     let mut failures: Vec<_> = outcome.violation.iter().map(ToString::to_string).collect();
     let last = progress::healthy(&outcome.world).ok();
-    let counted = |label| outcome.counts.told.get(label).copied().unwrap_or(0) > 0;
+    let counted = |label| outcome.counts.events.get(label).copied().unwrap_or(0) > 0;
     let method = match (counted("data directory quarantined"), counted("rewind begun")) {
         (true, _) => RejoinMethod::Clone,
         (false, true) => RejoinMethod::Rewind,
@@ -255,12 +259,12 @@ pub fn command(names: &[String], write: bool) -> Result<()> {
         let scenario = &source.parse()?;
         let result = play(scenario).with_context(|| source.place())?;
         if let Some(file) = source.file.as_ref().filter(|_| write) {
-            fs::write(file, Scenario::with_trace(&source.text, &result.told))
+            fs::write(file, Scenario::with_trace(&source.text, &result.trace))
                 .with_context(|| format!("could not write {}", file.display()))?;
         }
         // A user's own file needs no trace.
         let is_own = !names.is_empty() && !names.contains(&source.name);
-        let mut failures = failures(scenario, &result, write || is_own && scenario.told.is_empty());
+        let mut failures = failures(scenario, &result, write || is_own && scenario.trace.is_empty());
         if failures.len() > result.wrong.len() {
             let argument = if is_own { source.place() } else { source.name.clone() };
             failures.push(format!(
@@ -272,7 +276,7 @@ pub fn command(names: &[String], write: bool) -> Result<()> {
         println!("{verdict}  {:20} {}", scenario.name, scenario.title);
         failures.iter().for_each(|failure| println!("        {failure}"));
         if names.len() == 1 {
-            print!("{}", result.told);
+            print!("{}", result.trace);
         }
         if !failures.is_empty() {
             failed.push(scenario.name.clone());
@@ -287,12 +291,12 @@ pub fn command(names: &[String], write: bool) -> Result<()> {
 
 fn failures(scenario: &Scenario, result: &ScenarioResult, written: bool) -> Vec<String> {
     let mut failures = result.wrong.clone();
-    if !written && result.told != scenario.told {
-        let (actual, expected) = (result.told.lines(), scenario.told.lines());
+    if !written && result.trace != scenario.trace {
+        let (actual, expected) = (result.trace.lines(), scenario.trace.lines());
         let same = actual.zip(expected).take_while(|(actual, expected)| actual == expected).count();
         let line = |text: &str| text.lines().nth(same).unwrap_or("(end of trace)").to_owned();
-        failures.push(format!("line {} of the trace is {:?}", same + 1, line(&result.told)));
-        failures.push(format!("the file has {:?}", line(&scenario.told)));
+        failures.push(format!("line {} of the trace is {:?}", same + 1, line(&result.trace)));
+        failures.push(format!("the file has {:?}", line(&scenario.trace)));
     }
     failures
 }

@@ -1,5 +1,5 @@
 //! The event queue of a seeded run. It assigns a random time to each event that a step enables.
-use crate::plan::{BURST_SEEDS, Knobs};
+use crate::plan::{BURST_SEEDS, PlanSettings};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
@@ -30,7 +30,7 @@ pub(crate) struct SlowPeriod {
 #[derive(Clone)]
 pub struct Schedule {
     rng: Rng,
-    knobs: Knobs,
+    settings: PlanSettings,
     /// The next event is last. Most new events are due soon, so this is faster than a heap.
     queue: Vec<(u64, Event)>,
     /// For each agent, its next deadline and the (possibly later) time for which its timer is queued.
@@ -52,10 +52,10 @@ pub struct Schedule {
 
 impl Schedule {
     /// Creates an empty queue.
-    pub fn new(seed: u64, knobs: Knobs, hosts: usize) -> Schedule {
+    pub fn new(seed: u64, settings: PlanSettings, hosts: usize) -> Schedule {
         Schedule {
             rng: Rng::new(seed),
-            knobs,
+            settings,
             queue: Vec::new(),
             wakes: vec![NO_TIMER; hosts],
             watch_arrivals: vec![0; hosts],
@@ -131,9 +131,9 @@ impl Schedule {
                     self.at((machine.clock.when(until) + late).max(now), Event::GuardFires(host));
                 }
             }
-            Event::Look(host) => {
+            Event::Probe(host) => {
                 let at = now + self.rng.between(1_000, 50_000);
-                self.at(at, Event::Look(host));
+                self.at(at, Event::Probe(host));
             }
             Event::Replicate(host) => {
                 let at = now + self.delay();
@@ -141,7 +141,7 @@ impl Schedule {
             }
             Event::Replayed(host) => {
                 let long = self.rng.permille(200) && !self.calm;
-                let max = if long { 400_000 * self.knobs.slowness } else { 200_000 };
+                let max = if long { 400_000 * self.settings.slowness } else { 200_000 };
                 let at = now + self.rng.between(1_000, max);
                 self.at(at, Event::Replayed(host));
             }
@@ -157,7 +157,7 @@ impl Schedule {
             | Event::Stall(_)
             | Event::Contact(..)
             | Event::Fail(..)
-            | Event::LookFails(_)
+            | Event::ProbeFails(_)
             | Event::Unheard(..) => {}
             Event::Fault(Fault::StoreRebuilt) => {
                 let at = now + self.rng.between(3_000_000, 30_000_000);
@@ -173,7 +173,7 @@ impl Schedule {
 
     fn delay(&mut self) -> u64 {
         let long = self.rng.permille(100) && !self.calm;
-        let max = if self.calm { 2_000.min(self.knobs.delay_us) } else { self.knobs.delay_us };
+        let max = if self.calm { 2_000.min(self.settings.delay_us) } else { self.settings.delay_us };
         self.rng.between(200, if long { max.max(300) } else { (max / 4).max(300) })
     }
 
@@ -212,50 +212,50 @@ impl Schedule {
 
     /// The maximum delay of an agent's timer, in microseconds.
     pub(crate) fn max_lateness(&self) -> u64 {
-        100 + self.knobs.late_ms * 1_000
+        100 + self.settings.late_ms * 1_000
     }
 
     /// Decides at random whether a call from the driver to PostgreSQL or the guard hangs.
     pub fn hangs(&mut self) -> bool {
-        !self.calm && self.rng.permille(self.knobs.failing_permille / 10)
+        !self.calm && self.rng.permille(self.settings.failing_permille / 10)
     }
 
     /// A random delay for an agent's timer, in microseconds.
     pub fn lateness(&mut self) -> u64 {
-        let late = if self.calm || !self.rng.permille(50) { 0 } else { self.knobs.late_ms * 1_000 };
+        let late = if self.calm || !self.rng.permille(50) { 0 } else { self.settings.late_ms * 1_000 };
         self.rng.between(0, 100 + late)
     }
 
     fn schedule_delivery(&mut self, world: &World, id: u32) {
         let Some(envelope) = world.flights.iter().rev().find(|envelope| envelope.id == id) else { return };
         let (host, now) = (usize::from(envelope.host), world.now);
-        match envelope.cargo {
+        match envelope.message {
             Message::Ask(..) | Message::Answer(..) => {
-                self.maybe_start_blackout(host, now, &envelope.cargo);
-                let direction = usize::from(matches!(envelope.cargo, Message::Answer(..)));
+                self.maybe_start_blackout(host, now, &envelope.message);
+                let direction = usize::from(matches!(envelope.message, Message::Answer(..)));
                 let silent = self.store_blackout(envelope.host, now)[direction];
-                if !self.calm && (silent || self.rng.permille(self.knobs.loss_permille)) {
+                if !self.calm && (silent || self.rng.permille(self.settings.loss_permille)) {
                     // Half of the lost messages arrive after all, usually after their timeout.
                     let lost = self.rng.permille(500);
                     let at = now + self.rng.between(1_000, 8_000_000);
                     return self.at(at, if lost { Event::Lose(id) } else { Event::Deliver(id) });
                 }
-                let at = now + self.message_delay(envelope.host, now) + self.erratic_delay(&envelope.cargo);
+                let at = now + self.message_delay(envelope.host, now) + self.erratic_delay(&envelope.message);
                 self.at(at, Event::Deliver(id));
             }
             Message::News(_) | Message::Pause(_) => {
                 // A watch is a TCP stream: a blackout delays its events but loses none.
                 let heard = if self.calm { 0 } else { self.blackouts[host][1].1 };
                 let reconnects = self.is_erratic && !self.calm && world.record.forgotten.is_some();
-                let is_notice = matches!(envelope.cargo, Message::News(WatchEvent::Interrupted));
+                let is_notice = matches!(envelope.message, Message::News(WatchEvent::Interrupted));
                 let heard = heard.max(if reconnects && is_notice { now + RECONNECT_US } else { 0 });
                 let at =
                     (now + self.message_delay(envelope.host, now)).max(self.watch_arrivals[host]).max(heard);
                 self.watch_arrivals[host] = at;
                 self.at(at, Event::Deliver(id));
             }
-            Message::Plea { .. } | Message::Promise(_) => {
-                let lost = !self.calm && self.rng.permille(self.knobs.loss_permille);
+            Message::FailsafeRequest { .. } | Message::Grant(_) => {
+                let lost = !self.calm && self.rng.permille(self.settings.loss_permille);
                 let late = if lost {
                     self.rng.between(1_000, 8_000_000)
                 } else {
@@ -264,8 +264,8 @@ impl Schedule {
                 self.at(now + late, Event::Deliver(id));
             }
             Message::Arm(..) | Message::Guard(_) => {
-                let last =
-                    &mut self.guard_arrivals[host][usize::from(matches!(envelope.cargo, Message::Guard(_)))];
+                let last = &mut self.guard_arrivals[host]
+                    [usize::from(matches!(envelope.message, Message::Guard(_)))];
                 *last = (now + self.rng.between(50, 1_000)).max(*last);
                 let at = *last;
                 self.at(at, Event::Deliver(id));
@@ -287,10 +287,10 @@ impl Schedule {
     /// The message itself may still pass. A blackout is more likely where it does most harm: with a lease
     /// request, or right after another blackout.
     fn maybe_start_blackout(&mut self, host: usize, now: u64, message: &Message) {
-        let ttl = self.knobs.ttl_ms * 1_000;
+        let ttl = self.settings.ttl_ms * 1_000;
         let last_end = self.blackouts[host].iter().map(|(_, until)| *until).max().unwrap_or(0);
         let likelier = now < last_end + ttl / 10 || requests_lease(message);
-        let chance = self.knobs.silence_permille * if likelier { 8 } else { 1 };
+        let chance = self.settings.silence_permille * if likelier { 8 } else { 1 };
         if self.calm || now < last_end || !self.rng.permille(chance) {
             return;
         }
@@ -305,7 +305,7 @@ impl Schedule {
         let machine = &world.hosts[usize::from(host)];
         let Some((_, operation)) = &machine.order else { return };
         let (low, high) = duration(&operation.op);
-        let slowness = if self.calm { 10 } else { self.knobs.slowness };
+        let slowness = if self.calm { 10 } else { self.settings.slowness };
         let takes = self.rng.between(low, high) * slowness / 10;
         let takes = takes + self.extra_duration(&machine.postgres, &operation.op);
         // Without SQL, closing the WAL sources takes a restart.
@@ -334,7 +334,7 @@ impl Schedule {
 
     /// Decides at random whether a PostgreSQL operation or probe fails.
     pub fn fails(&mut self) -> bool {
-        !self.calm && self.rng.permille(self.knobs.failing_permille)
+        !self.calm && self.rng.permille(self.settings.failing_permille)
     }
 
     /// The run's main random number generator.
@@ -384,9 +384,12 @@ mod tests {
 
     /// Sends two reads while every message starts a blackout, and returns the arrival time of the second.
     fn second_read(seed: u64) -> (Schedule, Option<u64>) {
-        let knobs =
-            plan::Knobs { silence_permille: 1_000, loss_permille: 0, ..plan::from_seed(0, 15_000).knobs };
-        let mut schedule = Schedule::new(seed, knobs, 1);
+        let settings = plan::PlanSettings {
+            silence_permille: 1_000,
+            loss_permille: 0,
+            ..plan::from_seed(0, 15_000).settings
+        };
+        let mut schedule = Schedule::new(seed, settings, 1);
         let configs = vec![Arc::new(Config::new("a".into(), Span::secs(5)))];
         let setup = Setup { configs, instant: false, outside: false, bounds: Bounds::default() };
         let mut world = World::new(Arc::new(setup));
@@ -405,7 +408,7 @@ mod tests {
         let (mut silent, mut heard) = (0, 0);
         for seed in 0..200 {
             let (schedule, arrives) = second_read(seed);
-            let prompt = arrives.is_some_and(|at| at <= 2_000 + schedule.knobs.delay_us.max(300));
+            let prompt = arrives.is_some_and(|at| at <= 2_000 + schedule.settings.delay_us.max(300));
             let (from, until) = schedule.blackouts[0][0];
             if from <= 2_000 && 2_000 < until {
                 silent += 1;

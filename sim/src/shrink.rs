@@ -23,7 +23,7 @@ pub(crate) fn shrink_tree(
     let Some(id) = outcome.violation.as_ref().map(|violation| violation.id) else { return (best, outcome) };
     let mut tries = 0;
     // The tree lacks the faults that a biased run has added, and large clusters are too slow for so many tries.
-    let mut simpler = best.knobs.hosts() <= plan::HOSTS && best == tree.current() && tree.simplify();
+    let mut simpler = best.settings.hosts() <= plan::HOSTS && best == tree.current() && tree.simplify();
     while simpler && tries < TRIES {
         tries += 1;
         let candidate = tree.current();
@@ -46,18 +46,18 @@ pub(crate) fn shrink_tree(
 fn remove_unneeded_faults(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
     let without = |plan: &Plan, at| {
         let mut fewer = plan.clone();
-        fewer.troubles.remove(at);
+        fewer.faults.remove(at);
         fewer
     };
     loop {
-        let before = plan.troubles.len();
+        let before = plan.faults.len();
         for at in (0..before).rev() {
             let fewer = without(&plan, at);
             if fails(&fewer) {
                 plan = fewer;
             }
         }
-        if plan.troubles.len() == before {
+        if plan.faults.len() == before {
             return plan;
         }
     }
@@ -71,9 +71,9 @@ mod tests {
     #[test]
     fn keeps_only_needed_faults() {
         let plans = (1..).map(|seed| plan::from_seed(seed, 300_000));
-        let plan = plans.take(100).find(|plan| plan.troubles.len() > 5).expect("a plan with many faults");
-        let needed = [plan.troubles[2].clone(), plan.troubles[5].clone()];
-        let fails = |plan: &Plan| needed.iter().all(|fault| plan.troubles.contains(fault));
-        assert_eq!(remove_unneeded_faults(plan, fails).troubles, needed);
+        let plan = plans.take(100).find(|plan| plan.faults.len() > 5).expect("a plan with many faults");
+        let needed = [plan.faults[2].clone(), plan.faults[5].clone()];
+        let fails = |plan: &Plan| needed.iter().all(|fault| plan.faults.contains(fault));
+        assert_eq!(remove_unneeded_faults(plan, fails).faults, needed);
     }
 }

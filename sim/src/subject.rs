@@ -100,8 +100,8 @@ impl Subject {
             return picture::write(path, self.engine, seed, plan, &replay);
         };
         let mut run = Run::routine(seed, plan, members, false, false);
-        run.film = Some(Recording::default());
-        picture::write_recording(path, &run::finish(run).film.unwrap_or_default(), seed, plan, &replay)
+        run.recording = Some(Recording::default());
+        picture::write_recording(path, &run::finish(run).recording.unwrap_or_default(), seed, plan, &replay)
     }
 
     fn replay_command(&self, seed: u64, plan: &Plan) -> String {

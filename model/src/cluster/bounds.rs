@@ -74,7 +74,7 @@ pub(super) fn with_outages(outages: u8) -> Bounds {
         commits: 1,
         prompt: true,
         late_answers: true,
-        troubles: Some(outages),
+        faults: Some(outages),
         zombies: 1,
         doubts: true,
         replicate: true,

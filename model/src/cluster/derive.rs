@@ -91,9 +91,7 @@ fn outages(cluster: &Cluster) -> Vec<(String, Outage)> {
 
 const OUTAGE: Goal = Goal {
     name: "the outage follows a commit",
-    is_reached: |step| {
-        step.before.spent.commits > 0 && step.after.spent.troubles > step.before.spent.troubles
-    },
+    is_reached: |step| step.before.spent.commits > 0 && step.after.spent.faults > step.before.spent.faults,
 };
 
 const SWITCHOVER: Goal = Goal {

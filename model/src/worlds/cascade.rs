@@ -19,7 +19,7 @@ pub(super) fn bounds() -> Bounds {
         epoch_max: 2,
         commits: 1,
         prompt: true,
-        troubles: Some(1),
+        faults: Some(1),
         agent_dies: ANY,
         host_dies: ANY,
         replicate: true,

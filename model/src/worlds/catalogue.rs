@@ -18,7 +18,7 @@ use primacy_sim::world::enumerate::{ANY, Bounds};
 fn two_faults() -> Bounds {
     Bounds {
         prompt: true,
-        troubles: Some(2),
+        faults: Some(2),
         loss: true,
         zombies: 1,
         agent_dies: ANY,
@@ -31,7 +31,7 @@ fn two_faults() -> Bounds {
 
 /// Allows one killed agent, power loss or stalled store request.
 fn one_crash() -> Bounds {
-    Bounds { prompt: true, troubles: Some(1), agent_dies: ANY, host_dies: ANY, ..Bounds::default() }
+    Bounds { prompt: true, faults: Some(1), agent_dies: ANY, host_dies: ANY, ..Bounds::default() }
 }
 
 /// Allows one commit, and [`one_crash`] with the election that follows it.
@@ -72,7 +72,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             switchovers: 1,
             commits: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             host_dies: ANY,
             replicate: true,
             slow_stops: true,
@@ -96,7 +96,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             switchovers: 2,
             commits: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             host_dies: ANY,
             ..Bounds::default()
@@ -112,7 +112,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             epoch_max: 2,
             shutdowns: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             host_dies: ANY,
             slow_stops: true,
@@ -131,7 +131,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             pauses: 1,
             shutdowns: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             agent_freezes: ANY,
             host_dies: ANY,
@@ -151,7 +151,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             pauses: 1,
             restarts: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             agent_freezes: ANY,
             host_dies: ANY,
@@ -169,7 +169,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         bounds: || Bounds {
             epoch_max: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             host_dies: ANY,
             slow_stops: true,
@@ -207,7 +207,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             epoch_max: 2,
             commits: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             agent_freezes: ANY,
             host_dies: ANY,
@@ -242,7 +242,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             agent_freezes: ANY,
             host_dies: ANY,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             replicate: true,
             slow_stops: true,
             ..Bounds::default()
@@ -261,7 +261,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             doubts: true,
             wavers: true,
             prompt: true,
-            troubles: Some(3),
+            faults: Some(3),
             agent_freezes: 1,
             ..Bounds::default()
         },
@@ -279,7 +279,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             epoch_max: 3,
             commits: 1,
             prompt: true,
-            troubles: Some(2),
+            faults: Some(2),
             host_dies: ANY,
             replicate: true,
             slow_stops: true,
@@ -345,7 +345,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         bounds: || Bounds {
             epoch_max: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             ..Bounds::default()
         },
@@ -365,7 +365,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         bounds: || Bounds {
             epoch_max: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             slow_stops: true,
             ..Bounds::default()
         },
@@ -383,7 +383,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
             epoch_max: 1,
             shutdowns: 1,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             host_dies: ANY,
             ..Bounds::default()
         },
@@ -446,7 +446,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         bounds: || Bounds {
             epoch_max: 2,
             prompt: true,
-            troubles: Some(1),
+            faults: Some(1),
             agent_dies: ANY,
             host_dies: ANY,
             fails: ANY,
@@ -503,7 +503,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         hosts: 3,
         bounds: || Bounds {
             epoch_max: 2,
-            troubles: Some(1),
+            faults: Some(1),
             store_down: ANY,
             watch_breaks: true,
             ..two_faults()
@@ -525,7 +525,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         name: "ttl-increase",
         question: "can two hosts be writable at once when the leader's ttl is raised in place during a fault?",
         limits: "two hosts, one change, one fault, exact clocks; only stops take time; stops at the first failover",
-        bounds: || Bounds { epoch_max: 1, troubles: Some(1), ..two_faults() },
+        bounds: || Bounds { epoch_max: 1, faults: Some(1), ..two_faults() },
         may_change_ttl: |leader| !leader.patient,
         goals: &[TTL_CHANGED, ELECTED, FENCED],
         ..DEFAULT
@@ -535,7 +535,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         question: "can two hosts be writable at once when the leader's ttl is lowered in place during a fault?",
         limits: "two hosts, one change, one fault, exact clocks; only stops take time; stops at the first failover",
         prepare: with_doubled_ttl,
-        bounds: || Bounds { epoch_max: 1, troubles: Some(1), ..two_faults() },
+        bounds: || Bounds { epoch_max: 1, faults: Some(1), ..two_faults() },
         may_change_ttl: |leader| leader.patient,
         goals: &[TTL_CHANGED, ELECTED, FENCED],
         ..DEFAULT

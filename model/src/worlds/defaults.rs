@@ -30,7 +30,7 @@ pub(super) fn bounds(faults: u8) -> Bounds {
         commits: 1,
         prompt: true,
         late_answers: true,
-        troubles: Some(faults),
+        faults: Some(faults),
         replicate: true,
         ..Bounds::default()
     }
@@ -143,7 +143,7 @@ const APPLIED_LATE: Goal = Goal {
     name: "the store applies a request after its timeout",
     is_reached: |step| {
         let is_delivered = |envelope: &Envelope| {
-            *step.event == Event::Deliver(envelope.id) && matches!(envelope.cargo, Message::Ask(OpId(0), _))
+            *step.event == Event::Deliver(envelope.id) && matches!(envelope.message, Message::Ask(OpId(0), _))
         };
         step.before.flights.iter().any(is_delivered)
     },

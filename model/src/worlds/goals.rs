@@ -28,7 +28,7 @@ pub(super) const TAKEOVER: Goal = Goal {
     name: "another host acquires the lease",
     is_reached: |step| {
         step.output
-            .told
+            .events
             .iter()
             .any(|(host, emitted)| *host > 0 && matches!(emitted, NodeEvent::Elected { .. }))
     },
@@ -52,21 +52,21 @@ pub(super) const FENCED: Goal = Goal {
 pub(super) const DEMOTED_EARLY: Goal = Goal {
     name: "a leader demotes itself before its kill deadline",
     is_reached: |step| {
-        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::LeaseEnds { .. }))
+        step.output.events.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::LeaseEnds { .. }))
     },
 };
 
 pub(super) const UNFENCED: Goal = Goal {
     name: "a primary's kill deadline is lifted",
     is_reached: |step| {
-        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingDisabled))
+        step.output.events.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingDisabled))
     },
 };
 
 pub(super) const REFENCED: Goal = Goal {
     name: "a primary gets a kill deadline again",
     is_reached: |step| {
-        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingEnabled))
+        step.output.events.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingEnabled))
     },
 };
 
@@ -121,7 +121,7 @@ pub(super) const QUARANTINED: Goal = Goal {
 pub(super) const REWOUND: Goal = Goal {
     name: "a data directory is rewound",
     is_reached: |step| {
-        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::Rewound { .. }))
+        step.output.events.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::Rewound { .. }))
     },
 };
 
@@ -189,7 +189,7 @@ pub(super) const FAILSAFE_EXTENDED: Goal = Goal {
         let lease =
             |world: &World| world.hosts[0].node().and_then(|node| node.lease().map(|lease| lease.authority));
         let in_failsafe =
-            step.output.told.iter().any(|(_, event)| matches!(event, NodeEvent::EnteredFailsafe));
+            step.output.events.iter().any(|(_, event)| matches!(event, NodeEvent::EnteredFailsafe));
         lease(step.after) > lease(step.before) && in_failsafe
     },
 };

@@ -71,7 +71,7 @@ fn with_commit(faults: u8) -> Bounds {
         epoch_max: 2,
         commits: 1,
         prompt: true,
-        troubles: Some(faults),
+        faults: Some(faults),
         replicate: true,
         ..Bounds::default()
     }

@@ -44,7 +44,7 @@ pub(crate) fn no_stalls(_: &World, events: &mut Vec<Event>) {
 
 /// A probe of the leader fails only after a fault, but then also if the leader is alive.
 pub(crate) fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
-    if world.spent.troubles == 0 {
+    if world.spent.faults == 0 {
         accurate_probes(world, events);
     }
 }
@@ -102,7 +102,8 @@ pub(crate) fn new_primary(world: &World) -> Option<HostId> {
 
 /// The first of these events that delivers a failsafe request.
 fn failsafe_arrival(world: &World, events: &[Event]) -> Option<Event> {
-    let requests = world.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Plea { .. }));
+    let requests =
+        world.flights.iter().filter(|envelope| matches!(envelope.message, Message::FailsafeRequest { .. }));
     requests.map(|request| Event::Deliver(request.id)).find(|arrival| events.contains(arrival))
 }
 

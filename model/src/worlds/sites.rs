@@ -21,7 +21,7 @@ pub(super) const TWO_SITES: WorldSpec = WorldSpec {
         epoch_max: 2,
         commits: 1,
         prompt: true,
-        troubles: Some(2),
+        faults: Some(2),
         host_dies: ANY,
         replicate: true,
         ..Bounds::default()

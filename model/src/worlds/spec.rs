@@ -143,7 +143,7 @@ impl WorldSpec {
         };
         let changing = (0..).zip(&state.hosts).filter(|(_, machine)| changes(machine));
         events.extend(changing.map(|(host, _)| Event::Fault(Fault::ModeChanged(host))));
-        if let Some(outage) = self.outage.first().filter(|_| state.spent.troubles == 0) {
+        if let Some(outage) = self.outage.first().filter(|_| state.spent.faults == 0) {
             events.retain(|event| !matches!(event, Event::Stall(_) | Event::Fault(_)));
             events.push(Event::Fault(*outage));
         }
@@ -154,7 +154,7 @@ impl WorldSpec {
     /// The faults that happen in the same step as this event.
     pub(crate) fn simultaneous(&self, state: &World, event: &Event) -> &'static [Fault] {
         match self.outage {
-            [first, rest @ ..] if state.spent.troubles == 0 && *event == Event::Fault(*first) => rest,
+            [first, rest @ ..] if state.spent.faults == 0 && *event == Event::Fault(*first) => rest,
             _ => &[],
         }
     }

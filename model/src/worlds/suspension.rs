@@ -56,7 +56,7 @@ pub(super) const ASYNCHRONOUS: WorldSpec = WorldSpec {
         prompt: true,
         loss: true,
         zombies: 1,
-        troubles: Some(2),
+        faults: Some(2),
         agent_dies: ANY,
         agent_freezes: ANY,
         guard_dies: ANY,
@@ -81,7 +81,7 @@ pub(super) const WITH_GRANTS: WorldSpec = WorldSpec {
         epoch_max: 2,
         prompt: true,
         late_answers: true,
-        troubles: Some(1),
+        faults: Some(1),
         ..Bounds::default()
     },
     outage: DISTURBANCE,

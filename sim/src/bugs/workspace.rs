@@ -105,7 +105,7 @@ impl Workspace {
     fn cargo(&self, arguments: &[&str]) -> Result<Vec<PathBuf>> {
         let root = repository::root();
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        // Cargo reads .cargo/config.toml relative to the working directory, not to the manifest.
+        // Cargo reads .message/config.toml relative to the working directory, not to the manifest.
         cargo.current_dir(&root).args(arguments).args(["--release", "--quiet", "--message-format=json"]);
         cargo.arg("--manifest-path").arg(self.path("workspace/Cargo.toml"));
         // Sharing the build directory reuses the checkout's compiled dependencies (cargo 1.91 and later). The

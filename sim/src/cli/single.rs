@@ -20,7 +20,7 @@ pub(crate) fn run_seed(
     output: &Output,
 ) -> Result<Verdict> {
     let (plan, outcome) = subject.run_seed(seed, trace);
-    print!("{}seed    {seed}\nplan    {}\n{}", subject.heading, plan.knobs, outcome.story);
+    print!("{}seed    {seed}\nplan    {}\n{}", subject.heading, plan.settings, outcome.trace);
     if outcome.violation.is_some() {
         report_failure(subject, seed, picture, output)?;
     } else if let Some(path) = picture {
@@ -33,7 +33,7 @@ pub(crate) fn run_seed(
 pub(crate) fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64, output: &Output) -> Verdict {
     let (plan, _) = Engine::World.run_seed(seed, length_ms, false);
     let outcome = Engine::World.run_with_config_changes(seed, &plan, trace);
-    print!("seed    {seed}\nplan    {}\n{}", plan.knobs, outcome.story);
+    print!("seed    {seed}\nplan    {}\n{}", plan.settings, outcome.trace);
     conclude(seed, &outcome, output)
 }
 
@@ -65,9 +65,9 @@ pub(crate) fn report_first(file: &Path) -> Result<()> {
 /// `cargo sim replay`.
 pub(crate) fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
     let saved = find_saved(file)?;
-    println!("seed    {}\nplan    {}\nfailed  {}", saved.seed, saved.plan.knobs, saved.why);
+    println!("seed    {}\nplan    {}\nfailed  {}", saved.seed, saved.plan.settings, saved.why);
     let outcome = saved.engine.run(saved.seed, &saved.plan, true);
-    print!("{}", outcome.story);
+    print!("{}", outcome.trace);
     if let Some(path) = picture {
         let replay = format!("{} replay {}", checkout::program(), file.display());
         picture::write(path, saved.engine, saved.seed, &saved.plan, &replay)?;

@@ -46,7 +46,7 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, seed: u64, plan: &Plan, outcome: Outcome) {
-        *self.sizes.entry(plan.knobs.hosts()).or_default() += 1;
+        *self.sizes.entry(plan.settings.hosts()).or_default() += 1;
         if let Some(violation) = outcome.violation {
             eprintln!("seed {seed} fails: {violation}");
             return self.failed.push(seed);

@@ -34,9 +34,9 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(plan: &Plan) -> Monitor {
-        let knobs = &plan.knobs;
-        let rate_ppm =
-            Some(knobs.rate_ppm).filter(|most| knobs.clock_ppm.iter().all(|it| it.unsigned_abs() <= *most));
+        let settings = &plan.settings;
+        let rate_ppm = Some(settings.rate_ppm)
+            .filter(|most| settings.clock_ppm.iter().all(|it| it.unsigned_abs() <= *most));
         // A cluster with a second site begins as a standby cluster.
         let execution = rate_ppm
             .filter(|_| !plan.has_remote_site())

@@ -53,8 +53,8 @@ mod tests {
         for seed in [3, 8] {
             let plan = plan::from_seed(seed, 300_000);
             let (one, two) = (run(seed, &plan, true), run(seed, &plan, true));
-            assert!(one.counts.told.contains_key("became primary"), "no primary in: {}", one.story);
-            assert_eq!(one.story, two.story);
+            assert!(one.counts.events.contains_key("became primary"), "no primary in: {}", one.trace);
+            assert_eq!(one.trace, two.trace);
             assert_eq!(one.fingerprint, two.fingerprint);
             assert_eq!(one.counts, two.counts);
         }

@@ -291,7 +291,7 @@ fn replay(scenario: &Scenario, extra: &[ExtraFault]) -> Result<()> {
     let mut extra = extra.to_vec();
     extra.sort_by_key(|extra| extra.step);
     let outcome = Playback::of(scenario, true).finish(0, &extra);
-    print!("{}", outcome.story);
+    print!("{}", outcome.trace);
     report::hosts(&outcome.world).iter().for_each(|row| println!("last    {row}"));
     match outcome.violation {
         Some(violation) => bail!("{violation}"),

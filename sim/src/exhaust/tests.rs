@@ -36,7 +36,7 @@ fn cloned_run_equals_fresh_run() {
     let from_the_beginning = Playback::of(&scenario, true).finish(0, &[extra]);
     assert_eq!(from_clone.fingerprint, from_the_beginning.fingerprint);
     assert_ne!(from_clone.fingerprint, search.plain_fingerprint);
-    assert!(from_the_beginning.story.contains("host a dies"), "{}", from_the_beginning.story);
+    assert!(from_the_beginning.trace.contains("host a dies"), "{}", from_the_beginning.trace);
 }
 
 #[test]
@@ -88,5 +88,5 @@ fn election_winner_may_be_promoted_manually() {
         "# x\nsynchronous standbys 1\nlasts 24s\n8s host dies primary for 12s\n12.447s manual promotion b\n";
     let outcome = Playback::of(&primacy_scenarios::parse("x", text).unwrap(), true).finish(0, &[]);
     assert_eq!(outcome.violation, None);
-    assert!(outcome.story.contains("as a member with all acknowledged commits"), "{}", outcome.story);
+    assert!(outcome.trace.contains("as a member with all acknowledged commits"), "{}", outcome.trace);
 }

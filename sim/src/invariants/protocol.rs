@@ -124,13 +124,13 @@ impl Protocol {
 
     fn check_message(&mut self, world: &World, envelope: &Envelope) -> Result<(), String> {
         let mut sender = envelope.host;
-        let problem = match &envelope.cargo {
-            Message::Plea { asked, command: Command::FailsafeRequest { ttl, .. }, .. } => {
+        let problem = match &envelope.message {
+            Message::FailsafeRequest { asked, command: Command::FailsafeRequest { ttl, .. }, .. } => {
                 self.requests.drain(..self.requests.len().saturating_sub(REQUESTS_KEPT));
                 self.requests.push((envelope.host, *asked, *ttl));
                 None
             }
-            Message::Promise(grant) => {
+            Message::Grant(grant) => {
                 sender = world.setup.host(&grant.member).unwrap_or(sender);
                 self.add_grant(world, sender, grant)
             }

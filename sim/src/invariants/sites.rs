@@ -16,7 +16,7 @@ use primacy_core::store::{Record, Request, Txn};
 /// In a model, a request that has not stalled was sent by the present state of its node. A seeded run calls [`check_write`].
 pub(super) fn check(world: &World) -> Option<String> {
     world.setup.cross_site().filter(|_| world.setup.instant)?;
-    world.flights.iter().filter(|envelope| !envelope.stalled).find_map(|envelope| match &envelope.cargo {
+    world.flights.iter().filter(|envelope| !envelope.stalled).find_map(|envelope| match &envelope.message {
         Message::Ask(_, Request::Transact(txn)) => check_write(world, envelope.host, txn),
         _ => None,
     })

@@ -32,10 +32,10 @@ impl Scope {
     pub(crate) fn of(world: &World, event: &Event) -> Scope {
         match *event {
             Event::Commit(host) | Event::Replicate(host) => Scope::wal(world, host),
-            Event::Wake(host) | Event::Look(host) | Event::Expire(host, _) => Scope::agent(world, host),
+            Event::Wake(host) | Event::Probe(host) | Event::Expire(host, _) => Scope::agent(world, host),
             Event::Deliver(id) => {
                 let envelope = world.flights.iter().find(|envelope| envelope.id == id);
-                envelope.map_or(Scope::World, |envelope| match &envelope.cargo {
+                envelope.map_or(Scope::World, |envelope| match &envelope.message {
                     Message::Ask(_, Request::Read) => Scope::Heartbeat,
                     Message::Ask(_, Request::Transact(txn))
                         if matches!(txn.put[..], [Record::Heartbeat(_)]) =>
@@ -55,7 +55,7 @@ impl Scope {
         let is_kept = match self {
             Scope::Wal(host, _) => self == Scope::wal(world, host),
             Scope::Agent(host, _) => {
-                output.told.is_empty() && output.exits.is_empty() && self == Scope::agent(world, host)
+                output.events.is_empty() && output.exits.is_empty() && self == Scope::agent(world, host)
             }
             Scope::Heartbeat | Scope::World => true,
         };

@@ -33,10 +33,10 @@ struct Figure<'a> {
 /// line.
 pub(super) fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
     let mut figure = Figure { recording, from, to, svg: String::new(), labels: String::new() };
-    let store = TOP + recording.lanes().count() as f64 * (LANE + GAP);
+    let store = TOP + recording.lanes.len() as f64 * (LANE + GAP);
     let bottom = store + STORE;
     figure.axis(bottom);
-    for (host, lane) in (0u8..).zip(recording.lanes()) {
+    for (host, lane) in (0u8..).zip(recording.lanes.iter()) {
         figure.host(host, lane, TOP + f64::from(host) * (LANE + GAP));
     }
     figure.lane("store", store, STORE);
@@ -55,12 +55,12 @@ pub(super) fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> S
 pub(super) fn overview(recording: &Recording, large: (u64, u64)) -> String {
     let mut figure =
         Figure { recording, from: 0, to: recording.end, svg: String::new(), labels: String::new() };
-    let bottom = 8.0 + 12.0 * recording.lanes().count() as f64;
+    let bottom = 8.0 + 12.0 * recording.lanes.len() as f64;
     figure.axis(bottom);
-    for (host, lane) in (0u8..).zip(recording.lanes()) {
+    for (host, lane) in (0u8..).zip(recording.lanes.iter()) {
         let y = 6.0 + f64::from(host) * 12.0;
         figure.caption(&name(host).to_string(), y + 8.0);
-        figure.bars(&lane.troubles, y, 9.0);
+        figure.bars(&lane.faults, y, 9.0);
         figure.bars(&lane.postgres, y + 2.0, 5.0);
         figure.bars(&lane.writable_without_lease(recording.end), y + 2.0, 5.0);
     }
@@ -117,8 +117,8 @@ impl Figure<'_> {
     fn host(&mut self, host: u8, lane: &Lane, y: f64) {
         self.lane(&name(host).to_string(), y, LANE);
         let unleased = lane.writable_without_lease(self.recording.end);
-        self.bars(&lane.troubles, y, LANE);
-        self.labels(Site::Host(host), &[&lane.troubles, &unleased], y);
+        self.bars(&lane.faults, y, LANE);
+        self.labels(Site::Host(host), &[&lane.faults, &unleased], y);
         for (caption, at) in [("role", 43.0), ("PostgreSQL", 64.0), ("lease", 84.0), ("guard", 95.0)] {
             self.caption(caption, y + at);
         }
@@ -161,7 +161,7 @@ impl Figure<'_> {
         let lasting = lasting.iter().flat_map(|track| &track.0);
         let lasting = lasting.filter(|span| span.from < to && span.to > from);
         let lasting = lasting.map(|span| (span.from.max(from), span.kind, "", span.word.as_str()));
-        let marked = self.recording.told.iter().filter(|line| line.trouble && line.place == Some(place));
+        let marked = self.recording.trace.iter().filter(|line| line.is_fault && line.place == Some(place));
         let marked = marked.filter(|line| self.shows(line.at));
         let marked = marked.map(|line| (line.at, "fault", "▾", line.what.as_str()));
         let mut labels: Vec<_> = lasting.chain(marked).collect();
@@ -205,7 +205,7 @@ impl Figure<'_> {
     /// Adds a hidden vertical line for each trace line, which the style sheet shows when its link is
     /// selected.
     fn trace_anchors(&mut self, bottom: f64) {
-        for (nth, line) in self.recording.told.iter().enumerate() {
+        for (nth, line) in self.recording.trace.iter().enumerate() {
             if !self.shows(line.at) {
                 continue;
             }

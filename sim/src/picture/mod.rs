@@ -54,7 +54,7 @@ fn page(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
             body += &figure::detail(recording, from, to, true);
             body += LEGEND;
             let (before, now) =
-                recording.told.split_at(recording.told.partition_point(|line| line.at < from));
+                recording.trace.split_at(recording.trace.partition_point(|line| line.at < from));
             body += &format!("<h2>Trace</h2>\n{}", trace_table(now, before.len(), true));
             body += &format!("<h2>The whole run</h2>\n{}", figure::overview(recording, (from, to)));
             let before = trace_table(before, 0, false);
@@ -62,7 +62,7 @@ fn page(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
                 "<details><summary>the whole run in detail, and the earlier trace</summary>\n{rows}{before}</details>\n"
             );
         }
-        None => body += &format!("{rows}{LEGEND}<h2>Trace</h2>\n{}", trace_table(&recording.told, 0, false)),
+        None => body += &format!("{rows}{LEGEND}<h2>Trace</h2>\n{}", trace_table(&recording.trace, 0, false)),
     }
     let style = include_str!("style.css");
     format!(
@@ -77,15 +77,15 @@ fn head(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
         Some((at, violation)) => (escape(&violation.to_string()), format!(", at {:.3} s", *at as f64 / 1e6)),
         None => ("no violation".to_owned(), String::new()),
     };
-    let mut faults: Vec<_> = plan.troubles.iter().collect();
+    let mut faults: Vec<_> = plan.faults.iter().collect();
     faults.sort_by_key(|fault| fault.at_ms);
     let faults: String =
         faults.iter().map(|fault| format!("{}\n", escape(fault.to_string().trim_start()))).collect();
     let faults = faults + crate::plan::host_legend(seed).unwrap_or_default();
-    let (knobs, replay) = (escape(&plan.knobs.to_string()), escape(replay));
+    let (settings, replay) = (escape(&plan.settings.to_string()), escape(replay));
     format!(
         "<p class=\"seed\">seed {seed}{time_text}</p>\n<h1>{text}</h1>\n<dl>\n<dt>faults<dd><pre>{faults}</pre>\n\
-         <dt>replay<dd><code>{replay}</code>\n<dt>plan<dd>{knobs}\n</dl>\n"
+         <dt>replay<dd><code>{replay}</code>\n<dt>plan<dd>{settings}\n</dl>\n"
     )
 }
 
@@ -93,7 +93,7 @@ fn head(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
 fn relevant_range(recording: &Recording, plan: &Plan) -> Option<(u64, u64)> {
     let (at, _) = recording.violation.as_ref()?;
     let earliest = at.saturating_sub(BEFORE_US);
-    let started = plan.troubles.iter().map(|fault| fault.at_ms * 1_000);
+    let started = plan.faults.iter().map(|fault| fault.at_ms * 1_000);
     let first = started.filter(|started| (earliest..*at).contains(started)).min();
     let from = first.map_or(earliest, |started| started.saturating_sub(LEAD_US));
     Some((from, recording.end.max(from + 1)))
@@ -103,7 +103,7 @@ fn relevant_range(recording: &Recording, plan: &Plan) -> Option<(u64, u64)> {
 /// the figure.
 fn trace_table(lines: &[TraceLine], first: usize, linked: bool) -> String {
     let mut table = String::from("<table>\n");
-    for (nth, TraceLine { at, place, trouble: fault, what: text }) in (first..).zip(lines) {
+    for (nth, TraceLine { at, place, is_fault: fault, what: text }) in (first..).zip(lines) {
         let (kind, text) = (if *fault { "fault" } else { "event" }, escape(text));
         let host = place.filter(|_| !fault).map_or(String::new(), |host| host.to_string());
         let time = format!("{:.3}", *at as f64 / 1e6);

@@ -1,16 +1,16 @@
 use super::*;
-use crate::plan::{FaultKind, Knobs, PlannedFault};
+use crate::plan::{FaultKind, PlanSettings, PlannedFault};
 
 /// A plan with two writers: the isolated primary's clock runs at 40% speed, so its lease outlives the TTL.
 fn two_writers() -> Plan {
-    let mut knobs = Knobs::quiet(5_000);
-    knobs.clock_ppm = vec![-600_000, -600_000, 0];
+    let mut settings = PlanSettings::quiet(5_000);
+    settings.clock_ppm = vec![-600_000, -600_000, 0];
     let text = "host isolated a".parse().unwrap();
     Plan {
-        knobs,
-        troubles: vec![PlannedFault { at_ms: 9_000, for_ms: 20_000, what: text }],
+        settings,
+        faults: vec![PlannedFault { at_ms: 9_000, for_ms: 20_000, what: text }],
         length_ms: 30_000,
-        bereaved: false,
+        loses_leader: false,
     }
 }
 
@@ -64,10 +64,10 @@ fn writers_hold_a_lease_in_passing_runs() {
         |fault: &PlannedFault| matches!(fault.what, FaultKind::StoreWiped | FaultKind::StoreRestored);
     for seed in 0..40 {
         let mut plan = crate::plan::from_seed(seed, 300_000);
-        plan.troubles.retain(|fault| !goes_back(fault));
+        plan.faults.retain(|fault| !goes_back(fault));
         let recording = Engine::World.record(seed, &plan);
         assert_eq!(recording.violation, None, "seed {seed}");
-        for lane in &recording.hosts {
+        for lane in &recording.lanes {
             assert_eq!(lane.writable_without_lease(recording.end).0, [], "seed {seed}");
         }
     }

@@ -52,12 +52,12 @@ pub(super) fn with_bursts(
     let bursts = vec((5_000..length_ms, burst(hosts)), 0..=(length_ms / 15_000) as usize);
     let acks = prop_oneof![2 => Just(0), 2 => Just(1), 1 => Just(2)];
     (base, bursts, acks, prop::bool::weighted(0.15)).prop_map(move |(mut plan, bursts, acks, turned_off)| {
-        plan.knobs.acks = plan.knobs.acks.max(acks);
-        plan.knobs.strict &= plan.knobs.acks + 1 < usize::from(hosts);
+        plan.settings.acks = plan.settings.acks.max(acks);
+        plan.settings.strict &= plan.settings.acks + 1 < usize::from(hosts);
         let turn_off = |host| PlannedFault { at_ms: 5_000, for_ms: 0, what: FaultKind::ModeChanged(host) };
         let faults = bursts.into_iter().flat_map(|(start, faults)| delayed(faults, start));
         let faults = (0..hosts).filter(|_| turned_off).map(turn_off).chain(faults);
-        plan.troubles = faults.filter(|fault| fault.at_ms < length_ms).collect();
+        plan.faults = faults.filter(|fault| fault.at_ms < length_ms).collect();
         plan
     })
 }
@@ -70,10 +70,10 @@ pub(super) fn with_short_maintenance(
 ) -> impl Strategy<Value = Plan> {
     let periods = vec((5_000..length_ms, short_maintenance(hosts)), 0..=(length_ms / 10_000) as usize);
     (base, periods, prop::bool::weighted(0.7)).prop_map(move |(mut plan, periods, has_defaults)| {
-        plan.knobs.failsafe |= has_defaults;
-        plan.knobs.early |= has_defaults;
+        plan.settings.failsafe |= has_defaults;
+        plan.settings.early |= has_defaults;
         let faults = periods.into_iter().flat_map(|(start, faults)| delayed(faults, start));
-        plan.troubles.extend(faults.filter(|fault| fault.at_ms < length_ms));
+        plan.faults.extend(faults.filter(|fault| fault.at_ms < length_ms));
         plan
     })
 }

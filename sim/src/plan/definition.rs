@@ -8,21 +8,24 @@ use std::fmt;
 /// The input of a run, apart from its seed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// See [`Knobs`].
-    pub knobs: Knobs,
+    /// See [`PlanSettings`].
+    #[serde(rename = "knobs")]
+    pub settings: PlanSettings,
     /// The faults, in no particular order.
-    pub troubles: Vec<PlannedFault>,
+    #[serde(rename = "troubles")]
+    pub faults: Vec<PlannedFault>,
     /// The length of the fault phase in milliseconds.
     pub length_ms: u64,
     /// Whether to test succession: when all other faults are repaired, the last leader's host stays down
     /// until another member is primary.
     #[serde(default)]
-    pub bereaved: bool,
+    #[serde(rename = "bereaved")]
+    pub loses_leader: bool,
 }
 
 /// The parameters of a run: cluster settings, and the quality of clocks, network and hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Knobs {
+pub struct PlanSettings {
     /// The lease TTL in milliseconds.
     pub ttl_ms: u64,
     /// The maximum clock rate error that the nodes are configured to tolerate, in parts per million.
@@ -65,15 +68,15 @@ pub struct Knobs {
     pub failsafe: bool,
 }
 
-impl Knobs {
+impl PlanSettings {
     /// The number of hosts, which excludes a second site.
     pub fn hosts(&self) -> HostId {
         self.clock_ppm.len() as HostId
     }
 
     /// Parameters without background faults: punctual timers, exact clocks and no message loss.
-    pub fn quiet(ttl_ms: u64) -> Knobs {
-        Knobs {
+    pub fn quiet(ttl_ms: u64) -> PlanSettings {
+        PlanSettings {
             ttl_ms,
             rate_ppm: 1_000,
             clock_ppm: vec![0; usize::from(HOSTS)],
@@ -94,7 +97,7 @@ impl Knobs {
     }
 }
 
-impl fmt::Display for Knobs {
+impl fmt::Display for PlanSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let clocks: Vec<_> = self.clock_ppm.iter().map(i64::to_string).collect();
         write!(

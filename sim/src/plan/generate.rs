@@ -1,6 +1,6 @@
 //! Generates a plan from a seed, with proptest strategies so that a failing plan can be shrunk.
 
-use super::definition::{Knobs, Plan};
+use super::definition::{Plan, PlanSettings};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
 use super::members::MemberSettings;
 use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
@@ -90,10 +90,11 @@ fn plan(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Plan> {
         sql_faults(length_ms, hosts),
         drill,
     );
-    let all = (knobs(hosts), faults, blackouts, kinds, acks, early, modes, chosen, failsafe, later_additions);
+    let all =
+        (settings(hosts), faults, blackouts, kinds, acks, early, modes, chosen, failsafe, later_additions);
     all.prop_map(
         move |(
-            knobs,
+            settings,
             mut faults,
             silence_permille,
             kinds,
@@ -104,7 +105,8 @@ fn plan(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Plan> {
             failsafe,
             (waits, pauses, restarts, sql_faults, drill),
         )| {
-            let knobs = Knobs { silence_permille, acks, strict, early, chosen, failsafe, ..knobs };
+            let settings =
+                PlanSettings { silence_permille, acks, strict, early, chosen, failsafe, ..settings };
             repeat(&mut faults, kinds);
             faults.extend(modes.into_iter().chain(waits).filter(|_| acks > 0));
             faults.extend(pauses.into_iter().filter(|fault| fault.at_ms < length_ms));
@@ -115,7 +117,7 @@ fn plan(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Plan> {
                 for_ms: 0,
                 what: FaultKind::RestoreDrill,
             }));
-            Plan { knobs, troubles: faults, length_ms, bereaved: true }
+            Plan { settings, faults, length_ms, loses_leader: true }
         },
     )
 }
@@ -171,7 +173,7 @@ fn repeat(faults: &mut [PlannedFault], kinds: usize) {
     }
 }
 
-fn knobs(hosts: HostId) -> impl Strategy<Value = Knobs> {
+fn settings(hosts: HostId) -> impl Strategy<Value = PlanSettings> {
     let ttl = prop_oneof![3 => Just(5_000), 1 => Just(3_000), 1 => Just(10_000)];
     // Only a large clock error tests the drift margin: the error of good clocks is shorter than an election.
     let rate = prop_oneof![Just(1_000u64), Just(50_000)];
@@ -195,7 +197,7 @@ fn knobs(hosts: HostId) -> impl Strategy<Value = Knobs> {
             slowness,
             lag_max,
         )| {
-            Knobs {
+            PlanSettings {
                 ttl_ms,
                 rate_ppm,
                 clock_ppm: clock_error
@@ -281,7 +283,7 @@ mod tests {
     fn generated_faults_are_listed() {
         let all = all_faults();
         for seed in 0..200 {
-            for fault in from_seed(seed, 300_000).troubles {
+            for fault in from_seed(seed, 300_000).faults {
                 let itself = matches!(fault.what, FaultKind::LinkCut(from, to) if from == to);
                 assert!(itself || all.contains(&fault.what), "{fault}");
             }

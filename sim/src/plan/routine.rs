@@ -2,7 +2,7 @@
 //!
 //! No fault breaks an assumption, and no operator accepts a loss. Hosts are counted from the leader at the time of each fault.
 
-use super::definition::{Knobs, Plan};
+use super::definition::{Plan, PlanSettings};
 use super::fault::{FaultKind, PlannedFault};
 use super::members::{COMMITS_PER_S, MemberSettings};
 use crate::world::event::{HostId, Site};
@@ -83,16 +83,16 @@ pub(super) fn plans(members: &[MemberSettings], length_ms: u64) -> impl Strategy
     let period_ms = (length_ms - 5_000) / periods;
     let incidents =
         vec(prop::option::weighted(0.9, (0..period_ms, incident(hosts, ttl_ms))), periods as usize);
-    (knobs(members), incidents).prop_map(move |(knobs, incidents)| {
-        let mut troubles = Vec::new();
+    (settings(members), incidents).prop_map(move |(settings, incidents)| {
+        let mut planned = Vec::new();
         for (period, (offset_ms, faults)) in
             (0..).zip(incidents).filter_map(|(period, it)| Some((period, it?)))
         {
             let start_ms = 5_000 + period * period_ms + offset_ms;
-            troubles.extend(faults.into_iter().map(|it| PlannedFault { at_ms: start_ms + it.at_ms, ..it }));
+            planned.extend(faults.into_iter().map(|it| PlannedFault { at_ms: start_ms + it.at_ms, ..it }));
         }
-        troubles.retain(|fault| fault.at_ms < length_ms);
-        Plan { knobs, troubles, length_ms, bereaved: true }
+        planned.retain(|fault| fault.at_ms < length_ms);
+        Plan { settings, faults: planned, length_ms, loses_leader: true }
     })
 }
 
@@ -124,9 +124,9 @@ fn incident(hosts: HostId, ttl_ms: u64) -> impl Strategy<Value = Vec<PlannedFaul
         .prop_map(|(first, further)| [vec![first], further].concat())
 }
 
-fn knobs(members: &[MemberSettings]) -> impl Strategy<Value = Knobs> + use<> {
+fn settings(members: &[MemberSettings]) -> impl Strategy<Value = PlanSettings> + use<> {
     let config = &members[0].config;
-    let settings = Knobs {
+    let settings = PlanSettings {
         commits_per_s: COMMITS_PER_S,
         lag_max: config.lag_bytes_max,
         acks: config.acks,
@@ -134,7 +134,7 @@ fn knobs(members: &[MemberSettings]) -> impl Strategy<Value = Knobs> + use<> {
         early: config.suspect_after > Span::ZERO,
         chosen: config.chosen,
         failsafe: config.failsafe,
-        ..Knobs::quiet(config.ttl.0 / 1_000)
+        ..PlanSettings::quiet(config.ttl.0 / 1_000)
     };
     let clocks = vec(-900..=900i64, members.len());
     let delay = prop_oneof![2 => Just(2_000), 1 => 500..60_000u64];
@@ -143,7 +143,7 @@ fn knobs(members: &[MemberSettings]) -> impl Strategy<Value = Knobs> + use<> {
     let rarely = |most: u32| prop_oneof![3 => Just(0), 1 => 1..most];
     (clocks, delay, late, slowness, rarely(50), rarely(50), rarely(10)).prop_map(
         move |(clock_ppm, delay_us, late_ms, slowness, loss_permille, failing_permille, silence_permille)| {
-            Knobs {
+            PlanSettings {
                 clock_ppm,
                 delay_us,
                 late_ms,

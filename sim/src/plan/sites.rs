@@ -1,6 +1,6 @@
 //! The seeds whose members have sites. They are the upper halves of two other ranges, which no sweep reaches otherwise.
 
-use super::definition::Knobs;
+use super::definition::PlanSettings;
 use super::routine::DEFAULT_SITE_SEEDS;
 use super::wide::WIDE_SEEDS;
 use crate::world::event::HostId;
@@ -19,7 +19,7 @@ pub fn site_seed(seed: u64) -> Option<u64> {
 }
 
 /// The name of the member `name` on `host` in a run of this seed.
-pub(crate) fn member_name(seed: u64, knobs: &Knobs, host: HostId, name: &Name) -> Name {
+pub(crate) fn member_name(seed: u64, settings: &PlanSettings, host: HostId, name: &Name) -> Name {
     let host = usize::from(host);
     if DEFAULT_SITE_SEEDS.contains(&seed) {
         return name_in_site(name.as_str(), host / 2 + 1, CrossSite::PreferRemote);
@@ -35,7 +35,7 @@ pub(crate) fn member_name(seed: u64, knobs: &Knobs, host: HostId, name: &Name) -
         [1, 1, 1, 2, 2, 3, 3],
         [1, 2, 2, 0, 1, 3, 0],
     ];
-    let sites = &LAYOUTS[(seed % 5) as usize][..usize::from(knobs.hosts())];
+    let sites = &LAYOUTS[(seed % 5) as usize][..usize::from(settings.hosts())];
     let modes = [CrossSite::ALL, &[CrossSite::PreferRemote; 3]].concat();
     let mut mode = modes[(seed % 9) as usize];
     // A cluster in strict mode is never healthy under a primary for which the mode leaves too few standbys.
@@ -43,10 +43,10 @@ pub(crate) fn member_name(seed: u64, knobs: &Knobs, host: HostId, name: &Name) -
         let local = sites.iter().filter(|site| *site == own).count() - 1;
         let remote = sites.iter().filter(|site| *site != own && **site > 0).count();
         let usable = if mode == CrossSite::LocalOnly { local } else { remote };
-        *own > 0 && usable < knobs.acks.max(1)
+        *own > 0 && usable < settings.acks.max(1)
     };
     if matches!(mode, CrossSite::RemoteOnly | CrossSite::LocalOnly)
-        && knobs.strict
+        && settings.strict
         && sites.iter().any(has_too_few)
     {
         mode = CrossSite::PreferRemote;

@@ -21,8 +21,8 @@ impl Plan {
     /// Whether a fault of the plan involves the second site.
     pub(crate) fn has_remote_site(&self) -> bool {
         let remote = Site::Host(REMOTE_SITE);
-        self.knobs.hosts() == HOSTS
-            && self.troubles.iter().any(|fault| match fault.what {
+        self.settings.hosts() == HOSTS
+            && self.faults.iter().any(|fault| match fault.what {
                 FaultKind::ModeChanged(host)
                 | FaultKind::HostDies(host)
                 | FaultKind::PromotedByHand(host) => host == REMOTE_SITE,
@@ -52,14 +52,14 @@ pub(super) fn with_remote_site(
     (base, faults, any::<bool>()).prop_map(|(mut plan, faults, starts_as_standby)| {
         // A store rollback also reverts the configuration, which the world does not model. A standby cluster cannot tell a manual
         // promotion from one at the other site.
-        plan.troubles.retain(|fault| {
+        plan.faults.retain(|fault| {
             !matches!(
                 fault.what,
                 FaultKind::StoreWiped | FaultKind::StoreRestored | FaultKind::PromotedByHand(_)
             )
         });
         let first = PlannedFault { at_ms: 0, for_ms: 0, what: FaultKind::ModeChanged(REMOTE_SITE) };
-        plan.troubles.extend(starts_as_standby.then_some(first).into_iter().chain(faults));
+        plan.faults.extend(starts_as_standby.then_some(first).into_iter().chain(faults));
         plan
     })
 }

@@ -48,13 +48,13 @@ pub(super) fn widened(
     let more_standbys = 0..=usize::from(hosts.saturating_sub(2) / 2);
     (base, prop::collection::vec(incident, 0..5), more_standbys).prop_map(
         move |(mut plan, incidents, more_standbys)| {
-            let (knobs, standbys) = (&mut plan.knobs, usize::from(hosts) - 1);
-            if knobs.acks > 0 {
-                knobs.acks = standbys.min(knobs.acks + more_standbys);
+            let (settings, standbys) = (&mut plan.settings, usize::from(hosts) - 1);
+            if settings.acks > 0 {
+                settings.acks = standbys.min(settings.acks + more_standbys);
             }
             // In strict mode, a successor needs standbys of its own.
-            knobs.strict &= knobs.acks < standbys;
-            plan.troubles.extend(incidents.concat());
+            settings.strict &= settings.acks < standbys;
+            plan.faults.extend(incidents.concat());
             plan
         },
     )
@@ -90,18 +90,23 @@ mod tests {
     #[test]
     fn an_ordinary_sweep_draws_every_size_and_one_way_partitions() {
         let plans: Vec<_> = (0..200).filter_map(wide_seed).map(|seed| from_seed(seed, 300_000)).collect();
-        assert_eq!(plans.iter().map(|plan| plan.knobs.hosts()).collect::<BTreeSet<_>>(), (2..=7).collect());
+        assert_eq!(
+            plans.iter().map(|plan| plan.settings.hosts()).collect::<BTreeSet<_>>(),
+            (2..=7).collect()
+        );
         let mut one_way = 0;
         for plan in &plans {
-            let known = faults_among(plan.knobs.hosts());
-            assert!(plan.knobs.acks + usize::from(plan.knobs.strict) < usize::from(plan.knobs.hosts()));
-            for fault in &plan.troubles {
+            let known = faults_among(plan.settings.hosts());
+            assert!(
+                plan.settings.acks + usize::from(plan.settings.strict) < usize::from(plan.settings.hosts())
+            );
+            for fault in &plan.faults {
                 let FaultKind::LinkCut(from, to) = fault.what else {
                     assert!(known.contains(&fault.what), "{fault}");
                     continue;
                 };
                 let back = PlannedFault { what: FaultKind::LinkCut(to, from), ..fault.clone() };
-                one_way += usize::from(!plan.troubles.contains(&back));
+                one_way += usize::from(!plan.faults.contains(&back));
             }
         }
         assert!(one_way > 100, "{one_way} one-way cuts");

@@ -140,7 +140,7 @@ impl Run {
     pub(super) fn check_exits(&mut self) {
         let output = &self.output;
         let is_unexplained =
-            output.told.iter().all(|(_, event)| matches!(event, primacy_core::Event::Failed { .. }));
+            output.events.iter().all(|(_, event)| matches!(event, primacy_core::Event::Failed { .. }));
         let leaves = output.moves.iter().any(|step| matches!(step, ("primary", _, "leaving")));
         let Some(inquiries) = self.inquiries.as_ref().filter(|_| leaves && is_unexplained) else { return };
         let mut askers = (0..self.hosts()).zip(&inquiries.hosts);
@@ -191,7 +191,9 @@ impl Run {
     /// Sometimes its agent is stopped just afterwards.
     fn add_crash(&mut self, inquiries: &mut Inquiries) {
         let (now, rng) = (self.world.now, &mut inquiries.rng);
-        if now < inquiries.crash_at || now / 1_000 + 10_000 > self.plan.length_ms || self.plan.knobs.acks == 0
+        if now < inquiries.crash_at
+            || now / 1_000 + 10_000 > self.plan.length_ms
+            || self.plan.settings.acks == 0
         {
             return;
         }
@@ -234,7 +236,7 @@ impl Run {
         let Some(node) = self.world.hosts[usize::from(host)].node() else { return };
         let Some(quorum) = node.view().quorum_record.as_ref().map(|record| &record.quorum) else { return };
         let result = if decision == CRASH_FAILOVER { asker.crash.check_failover(quorum) } else { Ok(()) };
-        *self.counts.told.entry(decision).or_default() += 1;
+        *self.counts.events.entry(decision).or_default() += 1;
         self.add_trace_line(Some(Site::Host(host)), format_args!("{} reports {decision}", name(host)));
         if let Err(problem) = result {
             self.record_violation(Violation {

@@ -5,7 +5,7 @@
 
 use super::labels::event_label;
 use crate::invariants::succession;
-use crate::plan::{FaultKind, Knobs, PlannedFault};
+use crate::plan::{FaultKind, PlanSettings, PlannedFault};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
@@ -81,7 +81,7 @@ impl Bias {
     pub(super) fn fault_after(
         &mut self,
         world: &World,
-        knobs: &Knobs,
+        settings: &PlanSettings,
         emitter: HostId,
         event: &Event,
     ) -> Option<PlannedFault> {
@@ -94,7 +94,7 @@ impl Bias {
             return None;
         }
         let host = match rng.between(0, 3) {
-            0 => rng.between(0, u64::from(knobs.hosts()) - 1) as HostId,
+            0 => rng.between(0, u64::from(settings.hosts()) - 1) as HostId,
             1 => succession::last_leader(world).unwrap_or(emitter),
             _ => emitter,
         };
@@ -102,8 +102,8 @@ impl Bias {
             let limit = limits[rng.between(0, 2) as usize];
             rng.between(1, limit)
         };
-        let delay_ms = up_to([5, 200, 2 * knobs.ttl_ms]);
-        let for_ms = up_to([knobs.ttl_ms / 5, 2 * knobs.ttl_ms, 4 * knobs.ttl_ms]);
+        let delay_ms = up_to([5, 200, 2 * settings.ttl_ms]);
+        let for_ms = up_to([settings.ttl_ms / 5, 2 * settings.ttl_ms, 4 * settings.ttl_ms]);
         let what = self.kinds[rng.between(0, self.kinds.len() as u64 - 1) as usize](host);
         self.ends_ms.push(now_ms + delay_ms + for_ms);
         Some(PlannedFault { at_ms: now_ms + delay_ms, for_ms, what })

@@ -13,8 +13,10 @@ impl Run {
 
     pub(super) fn add_biased_faults(&mut self, output: &StepOutput) {
         let Some(mut bias) = self.bias.take().filter(|_| self.in_fault_phase()) else { return };
-        for (host, event) in &output.told {
-            let Some(fault) = bias.fault_after(&self.world, &self.plan.knobs, *host, event) else { continue };
+        for (host, event) in &output.events {
+            let Some(fault) = bias.fault_after(&self.world, &self.plan.settings, *host, event) else {
+                continue;
+            };
             let (start, duration) = (fault.at_ms * 1_000, fault.for_ms * 1_000);
             // In a replay, a planned fault precedes the other events of the same microsecond.
             let is_ambiguous =

@@ -21,7 +21,7 @@ impl Run {
             Arc::make_mut(config).me = format!("{}{tag}", config.me).as_str().into();
         }
         let run = Run::in_world(World::new(setup), seed, &self.plan, self.trace.is_some());
-        Some(Run { film: self.film.clone(), ..run })
+        Some(Run { recording: self.recording.clone(), ..run })
     }
 
     /// Completes the member name in a planned command, which has only the host's letter.

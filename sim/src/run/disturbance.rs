@@ -46,7 +46,7 @@ impl Run {
             self.schedule.at(start, Event::Fault(begins));
             self.schedule.at(start + length, Event::Fault(ends));
         }
-        *self.counts.troubles.entry("short disturbance").or_default() += 1;
+        *self.counts.faults.entry("short disturbance").or_default() += 1;
         Some(start + length + RECOVERY_US - self.world.now)
     }
 

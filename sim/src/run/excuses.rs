@@ -87,7 +87,7 @@ impl Run {
 mod tests {
     use super::*;
     use crate::invariants::{single_writer, writer_lease};
-    use crate::plan::{FaultKind, Knobs, Plan};
+    use crate::plan::{FaultKind, Plan, PlanSettings};
     use crate::regressions::{self, SavedPlan};
 
     /// The times at which two servers are writable, each with whether a link is cut.
@@ -105,8 +105,12 @@ mod tests {
     }
 
     fn quiet_run(seed: u64) -> Run {
-        let plan =
-            Plan { knobs: Knobs::quiet(5_000), troubles: Vec::new(), length_ms: 60_000, bereaved: false };
+        let plan = Plan {
+            settings: PlanSettings::quiet(5_000),
+            faults: Vec::new(),
+            length_ms: 60_000,
+            loses_leader: false,
+        };
         Run::new(seed, &plan, false, false)
     }
 
@@ -116,16 +120,16 @@ mod tests {
             let SavedPlan { seed, mut plan, .. } =
                 SavedPlan::read(&regressions::directory().join(name)).unwrap();
             // Members that outlive the backup for long would detect the restore.
-            for fault in &mut plan.troubles {
+            for fault in &mut plan.faults {
                 if name.starts_with("restored") && matches!(fault.what, FaultKind::HostDies(_)) {
                     fault.at_ms = 20_001;
                 }
             }
-            let bound = plan.knobs.ttl_ms * 1_200;
+            let bound = plan.settings.ttl_ms * 1_200;
             let times = overlaps(Run::new(seed, &plan, false, false));
             let (healed, _) = times.iter().rfind(|(_, is_cut)| *is_cut).expect(name);
             assert!(times.iter().all(|(at, _)| *at <= healed + bound), "{name}");
-            plan.knobs.failsafe = false;
+            plan.settings.failsafe = false;
             let times = overlaps(Run::new(seed, &plan, false, false));
             assert!(times.iter().all(|(at, _)| *at <= times[0].0 + bound), "{name}");
         }

@@ -2,7 +2,7 @@
 
 use super::state::Run;
 use crate::conformance::Monitor;
-use crate::plan::{Knobs, Plan};
+use crate::plan::{Plan, PlanSettings};
 use crate::world::World;
 use crate::world::event::HostId;
 
@@ -10,8 +10,8 @@ impl Run {
     /// A run without a plan. The caller changes its world and then calls [`Run::apply_external`].
     pub(crate) fn checking(world: World, seed: u64) -> Run {
         let ttl_ms = world.setup.configs[0].ttl.0 / 1_000;
-        let knobs = Knobs { clock_ppm: vec![0; world.hosts.len()], ..Knobs::quiet(ttl_ms) };
-        let plan = Plan { knobs, troubles: Vec::new(), length_ms: 0, bereaved: false };
+        let settings = PlanSettings { clock_ppm: vec![0; world.hosts.len()], ..PlanSettings::quiet(ttl_ms) };
+        let plan = Plan { settings, faults: Vec::new(), length_ms: 0, loses_leader: false };
         // Invariant I48 needs to see each change separately.
         Run { conformance: Monitor::default(), inquiries: None, ..Run::in_world(world, seed, &plan, false) }
     }

@@ -38,7 +38,7 @@ impl Inquiries {
     pub(super) fn new(seed: u64, plan: &Plan) -> Inquiries {
         Inquiries {
             rng: Rng::new(seed.rotate_left(41)),
-            hosts: vec![Asker::default(); usize::from(plan.knobs.hosts())],
+            hosts: vec![Asker::default(); usize::from(plan.settings.hosts())],
             adds_faults: false,
             crash_at: 15_000_000,
             slow_at: 20_000_000,

@@ -69,7 +69,7 @@ pub(super) fn event_code(event: &Event) -> u64 {
         Event::Perform(host, _) => 0x300 + u64::from(*host),
         Event::Fail(host, _) => 0x400 + u64::from(*host),
         Event::GuardFires(host) => 0x500 + u64::from(*host),
-        Event::Look(host) => 0x600 + u64::from(*host),
+        Event::Probe(host) => 0x600 + u64::from(*host),
         Event::Replicate(host) => 0x700 + u64::from(*host),
         Event::Replayed(host) => 0xe00 + u64::from(*host),
         Event::Commit(host) => 0x800 + u64::from(*host),
@@ -77,7 +77,7 @@ pub(super) fn event_code(event: &Event) -> u64 {
         Event::OrphansEnd(host) => 0x900 + u64::from(*host),
         Event::Fault(_) => 0xa00,
         Event::Operate(host, _) => 0xb00 + u64::from(*host),
-        Event::LookFails(host) => 0xd00 + u64::from(*host),
+        Event::ProbeFails(host) => 0xd00 + u64::from(*host),
         Event::Unheard(host, _) => 0xc00 + u64::from(*host),
     }
 }

@@ -31,7 +31,7 @@ impl Run {
             self.left_out.extend(commits_missing_on(world, host, source));
         }
         if !self.left_out.is_empty() {
-            *self.counts.told.entry("rebuild left out commits").or_default() += 1;
+            *self.counts.events.entry("rebuild left out commits").or_default() += 1;
         }
     }
 

@@ -34,7 +34,7 @@ impl Run {
             noticed: is_cut_off.then(|| now + inquiries.rng.between(0, NOTICE_US)),
             has_successor: config.health_age > Span::ZERO && self.world.has_certain_successor(host),
         });
-        *self.counts.troubles.entry("lost address").or_default() += 1;
+        *self.counts.faults.entry("lost address").or_default() += 1;
         let effect = if is_cut_off { "cannot" } else { "can still" };
         self.add_trace_line(
             None,

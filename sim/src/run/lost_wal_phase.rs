@@ -37,7 +37,7 @@ impl Run {
             Step::Recover(deadline) => {
                 self.accept_loss_after_rebuild();
                 let Err(problem) = progress::healthy(&self.world) else {
-                    *self.counts.told.entry("lost WAL recovered").or_default() += 1;
+                    *self.counts.events.entry("lost WAL recovered").or_default() += 1;
                     return None;
                 };
                 if self.world.now >= deadline {

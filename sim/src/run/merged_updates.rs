@@ -19,7 +19,7 @@ impl Run {
             return false;
         };
         let (Message::News(WatchEvent::Changed(revision, _)), Some(reported)) =
-            (&envelope.cargo, &merged.reported[usize::from(envelope.host)])
+            (&envelope.message, &merged.reported[usize::from(envelope.host)])
         else {
             return false;
         };
@@ -52,7 +52,7 @@ impl Run {
         if self.world.host(host).node().is_none() || !self.world.passes(Site::Store, Site::Host(host)) {
             return;
         }
-        *self.counts.told.entry("watch updates merged").or_default() += u64::from(events.len() > 1);
+        *self.counts.events.entry("watch updates merged").or_default() += u64::from(events.len() > 1);
         self.apply_external(self.world.now, |world, output| {
             for (revision, written) in events {
                 world.send(host, Message::News(WatchEvent::Changed(revision, written)), output);

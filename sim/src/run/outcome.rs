@@ -17,9 +17,9 @@ pub struct Counts {
     /// Acknowledged commits that the last primary lacks.
     pub lost: u64,
     /// The number of core events and notable store writes, by label.
-    pub told: BTreeMap<&'static str, u64>,
+    pub events: BTreeMap<&'static str, u64>,
     /// The number of planned faults, by label.
-    pub troubles: BTreeMap<&'static str, u64>,
+    pub faults: BTreeMap<&'static str, u64>,
     /// Roles at the end of a run.
     pub roles: BTreeMap<&'static str, u64>,
     /// How often each role handled each kind of input, with the resulting role.
@@ -37,7 +37,7 @@ pub struct Outcome {
     /// A hash of all steps. Identical runs have the same fingerprint.
     pub fingerprint: u64,
     /// The trace; empty unless it was requested.
-    pub story: String,
+    pub trace: String,
     /// The recording for a picture, if it was requested.
-    pub film: Option<Recording>,
+    pub recording: Option<Recording>,
 }

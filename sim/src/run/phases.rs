@@ -44,11 +44,11 @@ pub fn finish(mut run: Run) -> Outcome {
     let mut with_leader = None;
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         while run.due().is_some() {
-            if run.plan.bereaved
+            if run.plan.loses_leader
                 && run.in_fault_phase()
                 && run.schedule.next_at().is_none_or(|at| at > run.until)
             {
-                with_leader.insert(run.clone()).plan.bereaved = false;
+                with_leader.insert(run.clone()).plan.loses_leader = false;
             }
             run.next();
         }
@@ -71,7 +71,7 @@ impl Run {
     pub fn due(&self) -> Option<u64> {
         let continues = |recording: &Recording| recording.continues_at(self.world.now);
         if self.phase == Phase::Over
-            || (self.violation.is_some() && !self.film.as_ref().is_some_and(continues))
+            || (self.violation.is_some() && !self.recording.as_ref().is_some_and(continues))
         {
             return None;
         }
@@ -135,7 +135,7 @@ impl Run {
     fn next_phase(&mut self) {
         self.world.now = self.world.now.max(self.until);
         match self.phase {
-            Phase::Faults => match succession::last_leader(&self.world).filter(|_| self.plan.bereaved) {
+            Phase::Faults => match succession::last_leader(&self.world).filter(|_| self.plan.loses_leader) {
                 // A leader that runs unfenced in maintenance mode is replaced only on an operator's request.
                 Some(down) if !self.world.has_non_expiring_lease() => {
                     self.step(&Event::Fault(Fault::HostDies(down)));
@@ -162,7 +162,7 @@ impl Run {
             }
             Phase::Quiet => {
                 if self.quiet && self.reconfiguration.is_some() {
-                    let any_resumed = self.counts.told.contains_key("resumed");
+                    let any_resumed = self.counts.events.contains_key("resumed");
                     self.record_reconfiguration(reconfiguration::check_settled(&self.world, any_resumed));
                 }
                 self.require_restore();
@@ -241,7 +241,7 @@ impl Run {
 
     /// The limits of the phases suit a `ttl` of up to 10 s. A recovery may wait for a longer lease several times.
     fn time_for_long_ttl(&self) -> u64 {
-        4 * self.plan.knobs.ttl_ms.saturating_sub(10_000) * 1_000
+        4 * self.plan.settings.ttl_ms.saturating_sub(10_000) * 1_000
     }
 
     fn heal(&mut self) {
@@ -255,7 +255,7 @@ impl Run {
         // function twice.
         if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {
             changes.finish(self.world.now);
-            if self.plan.knobs.strict {
+            if self.plan.settings.strict {
                 changes.limit_standbys(self.world.now, self.world.setup.fewest_permitted_standbys());
             }
         }
@@ -314,7 +314,7 @@ impl Run {
             return;
         };
         match self.archive.restore(&self.world, primary) {
-            Ok(segments) => *self.counts.told.entry("segment restored").or_default() += segments,
+            Ok(segments) => *self.counts.events.entry("segment restored").or_default() += segments,
             Err(description) => self.record_archive_violation(&description),
         }
     }

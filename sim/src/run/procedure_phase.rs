@@ -257,7 +257,7 @@ impl Run {
             (Goal::Cleanup(_), false) => "deletion of old directories aborted",
             _ => "rolling restart ended",
         };
-        *self.counts.told.entry(label).or_default() += 1;
+        *self.counts.events.entry(label).or_default() += 1;
         let Some(copy) = &this.copy else { return Ok(true) };
         let data = world.hosts[usize::from(leader)].postgres.data.as_ref();
         let has_copy = data

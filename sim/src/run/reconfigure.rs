@@ -11,7 +11,7 @@ use std::sync::Arc;
 impl Run {
     /// Adds the configuration changes of `seed` to a run that has not started yet.
     pub(crate) fn with_config_changes(mut self, seed: u64) -> Run {
-        let changes = Reconfiguration::new(seed, &self.plan.knobs, self.plan.length_ms);
+        let changes = Reconfiguration::new(seed, &self.plan.settings, self.plan.length_ms);
         if !self.world.setup.outside {
             self.configure_all(|config| config.retry_timeout = changes.retry_timeout);
         }
@@ -46,7 +46,7 @@ impl Run {
             self.world.keep_rewinds_permitted(host);
         }
         let config = Arc::make_mut(&mut Arc::make_mut(&mut self.world.setup).configs[usize::from(host)]);
-        change.apply(config, self.plan.knobs.rate_ppm);
+        change.apply(config, self.plan.settings.rate_ppm);
         config.validate().expect("the simulator's settings must be valid");
         let line = format_args!("  ! an operator configures {} with {change}", name(host));
         self.add_trace_line(Some(Site::Host(host)), line);
@@ -76,7 +76,7 @@ impl Run {
     }
 
     fn check_reconfigured(&mut self, before: Option<Node>, host: HostId, wanted: &Config, now: Time) {
-        *self.counts.told.entry(LABEL).or_default() += 1;
+        *self.counts.events.entry(LABEL).or_default() += 1;
         if let Some((before, after)) = before.zip(self.node_of(host)) {
             let boot = self.world.hosts[usize::from(host)].boot;
             let told = self.inquiries.as_ref().map(|inquiries| &inquiries.hosts[usize::from(host)].told);

@@ -25,7 +25,7 @@ impl Run {
         self.is_steady = false;
         self.conformance.replace_directory(host);
         self.restores.iter_mut().for_each(|restores| restores.note_replaced(host));
-        *self.counts.told.entry("data directory restored").or_default() += 1;
+        *self.counts.events.entry("data directory restored").or_default() += 1;
         self.add_trace_line(None, format_args!("  ! a backup replaces the data directory of {}", name(host)));
         self.step(&Event::Fault(Fault::HostStarts(host)));
     }

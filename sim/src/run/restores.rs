@@ -51,8 +51,8 @@ impl Restores {
     pub(super) fn new(seed: u64, plan: &Plan) -> Option<Restores> {
         let rolls_back = |kind| matches!(kind, FaultKind::StoreWiped | FaultKind::StoreRestored);
         let is_wanted = RESTORE_SEEDS.contains(&seed)
-            && plan.knobs.hosts() == HOSTS
-            && !plan.troubles.iter().any(|fault| rolls_back(fault.what));
+            && plan.settings.hosts() == HOSTS
+            && !plan.faults.iter().any(|fault| rolls_back(fault.what));
         is_wanted.then(|| Restores {
             rng: Rng::new(seed.rotate_left(24)),
             next_at: 0,

@@ -28,7 +28,7 @@ impl Run {
             });
             // The directory has diverged although its timelines do not show it, so I8 permits its re-clone.
             self.world.host(host).given_up = Some(machine.saved.copy);
-            *self.counts.told.entry("timeline rewritten").or_default() += 1;
+            *self.counts.events.entry("timeline rewritten").or_default() += 1;
         }
     }
 

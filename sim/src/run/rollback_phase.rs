@@ -92,7 +92,7 @@ impl Run {
     fn restore_store(&mut self) -> Vec<Commit> {
         (0..self.hosts()).for_each(|host| self.step(&Event::Fault(Fault::HostDies(host))));
         self.step(&Event::Fault(Fault::StoreRestored));
-        *self.counts.told.entry("store restored within an epoch").or_default() += 1;
+        *self.counts.events.entry("store restored within an epoch").or_default() += 1;
         let world = &self.world;
         let current =
             world.record.acknowledged.iter().filter(|((epoch, _), _)| *epoch == world.store.view.epoch());

@@ -22,7 +22,7 @@ impl Run {
         let world =
             World::new(Arc::new(Setup { configs, instant: false, outside, bounds: Bounds::default() }));
         let mut plan = plan.clone();
-        let mut faults = std::mem::take(&mut plan.troubles);
+        let mut faults = std::mem::take(&mut plan.faults);
         faults.sort_by_key(|fault| Reverse(fault.at_ms));
         let routine = Some(Routine { faults });
         Run { routine, ..Run::in_world(world, seed, &plan, with_trace) }.with_added_faults(seed)
@@ -47,7 +47,7 @@ impl Run {
             return;
         } else if self.world.record.loss_is_excused() || self.world.hosts.iter().any(|it| it.consents) {
             "the cluster needs an operator to accept a loss"
-        } else if self.plan.knobs.acks > 0 && self.counts.lost > 0 {
+        } else if self.plan.settings.acks > 0 && self.counts.lost > 0 {
             "the primary of a synchronous cluster lacks acknowledged commits"
         } else {
             return;
@@ -59,17 +59,17 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use crate::engine::Engine;
-    use crate::plan::{DEFAULT_SEEDS, FaultKind, Knobs, Plan, PlannedFault};
+    use crate::plan::{DEFAULT_SEEDS, FaultKind, Plan, PlanSettings, PlannedFault};
     use crate::run::Outcome;
 
     fn run(faults: &[(u64, FaultKind)]) -> Outcome {
-        let troubles =
+        let faults =
             faults.iter().map(|&(at_ms, what)| PlannedFault { at_ms, for_ms: 8_000, what }).collect();
         let plan = Plan {
-            knobs: Knobs { acks: 1, ..Knobs::quiet(5_000) },
-            troubles,
+            settings: PlanSettings { acks: 1, ..PlanSettings::quiet(5_000) },
+            faults,
             length_ms: 120_000,
-            bereaved: false,
+            loses_leader: false,
         };
         Engine::World.run(DEFAULT_SEEDS.start, &plan, true)
     }
@@ -78,7 +78,7 @@ mod tests {
     fn faults_follow_the_leader() {
         let outcome = run(&[30_000, 60_000, 90_000].map(|at_ms| (at_ms, FaultKind::HostDies(0))));
         let (mut leader, mut hits) = ("", 0);
-        for line in outcome.story.lines() {
+        for line in outcome.trace.lines() {
             if line.contains("acquired the leader lease") {
                 leader = line.split_whitespace().nth(1).unwrap();
             }

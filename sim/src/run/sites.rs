@@ -17,14 +17,14 @@ impl Run {
         }
         let mut setup = Arc::clone(&self.world.setup);
         for (host, config) in (0..).zip(&mut Arc::make_mut(&mut setup).configs) {
-            Arc::make_mut(config).me = plan::member_name(seed, &self.plan.knobs, host, &config.me);
+            Arc::make_mut(config).me = plan::member_name(seed, &self.plan.settings, host, &config.me);
         }
         Run::in_world(World::new(setup), seed, &self.plan, self.trace.is_some())
     }
 
     /// Checks the quorum records that the last step has sent.
     pub(super) fn check_site_rule(&mut self) {
-        let problem = self.protocol.unchecked(&self.world).find_map(|envelope| match &envelope.cargo {
+        let problem = self.protocol.unchecked(&self.world).find_map(|envelope| match &envelope.message {
             Message::Ask(_, Request::Transact(txn)) => sites::check_write(&self.world, envelope.host, txn),
             _ => None,
         });

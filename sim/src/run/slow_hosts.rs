@@ -17,7 +17,7 @@ const PHASE_TTLS: u64 = 3;
 impl Run {
     /// Now and then slows down one host or all of them during the fault phase.
     pub(super) fn add_slow_period(&mut self, inquiries: &mut Inquiries) {
-        let (now, ttl, rng) = (self.world.now, self.plan.knobs.ttl_ms * 1_000, &mut inquiries.rng);
+        let (now, ttl, rng) = (self.world.now, self.plan.settings.ttl_ms * 1_000, &mut inquiries.rng);
         if now < inquiries.slow_at || self.phase != Phase::Faults {
             return;
         }
@@ -50,7 +50,7 @@ impl Run {
             None,
             format_args!("  ! messages of {who} take up to {longest} ms until {end:.1} s"),
         );
-        *self.counts.troubles.entry("slow host").or_default() += 1;
+        *self.counts.faults.entry("slow host").or_default() += 1;
         self.schedule.slow = Some(period);
     }
 

@@ -34,7 +34,7 @@ pub struct Run {
     /// Inputs for externally driven agents that have not been delivered yet.
     pub inputs: Vec<(HostId, Input)>,
     /// The recording for a picture; `None` unless one was requested.
-    pub film: Option<Recording>,
+    pub recording: Option<Recording>,
     /// Configurations for externally driven agents that have not been delivered yet.
     pub(crate) configs: Vec<(HostId, Arc<Config>)>,
     /// The configuration changes; `None` in a run without any.
@@ -138,17 +138,17 @@ impl Run {
     }
 
     pub(super) fn in_world(mut world: World, seed: u64, plan: &Plan, with_trace: bool) -> Run {
-        for (machine, ppm) in world.hosts.iter_mut().zip(&plan.knobs.clock_ppm) {
+        for (machine, ppm) in world.hosts.iter_mut().zip(&plan.settings.clock_ppm) {
             machine.clock.ppm = *ppm;
             // Give each host a different uptime, longer than any timeout of the protocol.
             machine.clock.offset = 3_600_000_000 + ppm * 50_000;
         }
-        let hosts = usize::from(plan.knobs.hosts());
+        let hosts = usize::from(plan.settings.hosts());
         let mut run = Run {
             world,
-            schedule: Schedule::new(seed, plan.knobs.clone(), hosts),
+            schedule: Schedule::new(seed, plan.settings.clone(), hosts),
             inputs: Vec::new(),
-            film: None,
+            recording: None,
             configs: Vec::new(),
             reconfiguration: None,
             inquiries: Some(Inquiries::new(seed, plan)),
@@ -191,7 +191,7 @@ impl Run {
 
     /// The number of members, which excludes a second site.
     pub fn hosts(&self) -> HostId {
-        self.plan.knobs.hosts()
+        self.plan.settings.hosts()
     }
 
     #[cfg(test)]
@@ -205,7 +205,7 @@ impl Run {
             self.schedule.at(at, Event::Fault(Fault::AgentStarts(host)));
         }
         self.schedule_periodic();
-        for PlannedFault { at_ms, for_ms, what: kind } in self.plan.troubles.clone() {
+        for PlannedFault { at_ms, for_ms, what: kind } in self.plan.faults.clone() {
             self.schedule_fault(at_ms * 1_000, for_ms * 1_000, kind);
         }
     }
@@ -222,13 +222,13 @@ impl Run {
             let command = self.with_full_name(command);
             self.schedule.at(start_us, Event::Operate(host, command));
         }
-        *self.counts.troubles.entry(kind.label()).or_default() += 1;
+        *self.counts.faults.entry(kind.label()).or_default() += 1;
     }
 
     /// Schedules the first of each periodic event: PostgreSQL probes, peer requests and client commits.
     fn schedule_periodic(&mut self) {
         for host in 0..self.hosts() {
-            self.schedule.at(probe_offset(host), Event::Look(host));
+            self.schedule.at(probe_offset(host), Event::Probe(host));
             self.schedule.at(u64::from(host) * 70_000, Event::Contact(host, false));
         }
         self.schedule.at(0, Event::Commit(HostId::MAX));
@@ -240,7 +240,7 @@ impl Run {
             return;
         }
         let first = self.violation.get_or_insert(violation);
-        if let Some(recording) = &mut self.film {
+        if let Some(recording) = &mut self.recording {
             recording.violation.get_or_insert_with(|| (self.world.now, first.clone()));
         }
     }
@@ -258,7 +258,7 @@ impl Run {
     /// Ends the run and returns its outcome.
     pub fn end(&mut self) -> Outcome {
         self.counts.virtual_us = self.world.now;
-        if let Some(recording) = &mut self.film {
+        if let Some(recording) = &mut self.recording {
             recording.end = self.world.now;
         }
         self.count_lost_commits();
@@ -267,15 +267,15 @@ impl Run {
                 *self.counts.roles.entry(node.role().label()).or_default() += 1;
             }
         }
-        self.conformance.count(&mut self.counts.told);
+        self.conformance.count(&mut self.counts.events);
         self.moves.drain_into(&mut self.counts.moves);
         Outcome {
             counts: std::mem::take(&mut self.counts),
             violation: self.violation.take(),
             world: self.world.clone(),
             fingerprint: self.fingerprint,
-            story: self.trace.take().unwrap_or_default(),
-            film: self.film.take(),
+            trace: self.trace.take().unwrap_or_default(),
+            recording: self.recording.take(),
         }
     }
 }

@@ -18,21 +18,21 @@ impl Run {
     pub(super) fn apply_next_event(&mut self) {
         let Some((at, event)) = self.schedule.pop() else { return };
         self.world.now = self.world.now.max(at);
-        if let Event::Look(host) | Event::Perform(host, _) = event {
+        if let Event::Probe(host) | Event::Perform(host, _) = event {
             self.report_reverted(host);
         }
         match event {
             Event::Commit(_) => self.commit(),
             Event::Contact(host, true) => self.deliver_answers(host),
             Event::Contact(host, false) => self.tend_host(host),
-            Event::Look(host) => {
+            Event::Probe(host) => {
                 // Only the periodic probe, once a second, schedules the next one. Probes triggered in between
                 // do not.
                 if at % 1_000_000 == probe_offset(host) {
-                    self.schedule.at(at + 1_000_000, Event::Look(host));
+                    self.schedule.at(at + 1_000_000, Event::Probe(host));
                 }
                 let fails = self.schedule.fails();
-                self.step(&if fails { Event::LookFails(host) } else { Event::Look(host) });
+                self.step(&if fails { Event::ProbeFails(host) } else { Event::Probe(host) });
             }
             event if self.withhold_update(&event) => {}
             event => self.step(&event),
@@ -51,7 +51,7 @@ impl Run {
 
     /// The client commits on every host that accepts writes.
     fn commit(&mut self) {
-        let gap = 1_000_000 / self.plan.knobs.commits_per_s.max(1);
+        let gap = 1_000_000 / self.plan.settings.commits_per_s.max(1);
         let at = self.world.now + gap;
         self.schedule.at(at, Event::Commit(HostId::MAX));
         if self.lost_wal.as_ref().is_some_and(|phase| phase.is_idle) {
@@ -114,7 +114,7 @@ impl Run {
         | Event::GuardFires(_)
         | Event::Operate(..)
         | Event::Fail(..)
-        | Event::LookFails(_)
+        | Event::ProbeFails(_)
         | Event::Unheard(..) = event
         {
             self.add_trace_line(recording::marker_site(event), format_args!("  ! {event}"));
@@ -146,7 +146,9 @@ impl Run {
     fn process_output(&mut self, scope: Scope) {
         self.serve_inquiries();
         self.check_exits();
-        if !(self.output.told.is_empty() && self.output.written.is_empty() && self.output.replies.is_empty())
+        if !(self.output.events.is_empty()
+            && self.output.written.is_empty()
+            && self.output.replies.is_empty())
         {
             let output = std::mem::take(&mut self.output);
             self.record_events(&output);
@@ -170,7 +172,7 @@ impl Run {
         self.inputs.append(&mut self.output.inputs);
         let roles_may_differ = scope == Scope::World || !self.output.moves.is_empty();
         self.check_site_rule();
-        let legality = self.protocol.advance(&self.world, &self.output.told, scope == Scope::World);
+        let legality = self.protocol.advance(&self.world, &self.output.events, scope == Scope::World);
         let grants = std::mem::take(&mut self.protocol.new_grants);
         self.check_conformance(&grants, scope == Scope::World);
         self.output.clear();
@@ -178,10 +180,10 @@ impl Run {
             steady::agent_violation(&self.world, host)
         } else {
             // A recording samples every step.
-            self.is_steady = self.film.is_none() && steady::is_steady(&self.world);
+            self.is_steady = self.recording.is_none() && steady::is_steady(&self.world);
             first_violation(&self.world)
         };
-        if let Some(recording) = &mut self.film {
+        if let Some(recording) = &mut self.recording {
             recording.sample(&self.world, &self.schedule, violation.is_some());
         }
         if let Some(violation) = violation {
@@ -209,7 +211,8 @@ impl Run {
     }
 
     fn check_conformance(&mut self, grants: &[Grant], may_differ: bool) {
-        if let Err(description) = self.conformance.advance(&self.world, &self.output.told, grants, may_differ)
+        if let Err(description) =
+            self.conformance.advance(&self.world, &self.output.events, grants, may_differ)
         {
             self.record_violation(Violation { id: "I48", what: format!("proved model: {description}") });
         }
@@ -218,7 +221,7 @@ impl Run {
     fn check_handovers(&mut self, output: &StepOutput) {
         let check =
             |(host, event): &(HostId, _)| failover_settings::check_handover(&self.world, *host, event);
-        if let Some(description) = output.told.iter().find_map(check) {
+        if let Some(description) = output.events.iter().find_map(check) {
             self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
         }
     }
@@ -248,9 +251,9 @@ impl Run {
 
     /// Adds the step's core events and replies to the counts, the fingerprint and the trace.
     fn record_events(&mut self, output: &StepOutput) {
-        for (host, event) in &output.told {
+        for (host, event) in &output.events {
             let label = event_label(event);
-            *self.counts.told.entry(label).or_default() += 1;
+            *self.counts.events.entry(label).or_default() += 1;
             self.add_to_fingerprint(u64::from(*host) + label.len() as u64 * 8);
             self.switchover_attempts.record(*host, event);
             match event {
@@ -259,7 +262,7 @@ impl Run {
                 primacy_core::Event::PrimaryHangs { .. } => self.record_successor(*host),
                 _ => {}
             }
-            let probes_fail = self.plan.knobs.failing_permille > 0;
+            let probes_fail = self.plan.settings.failing_permille > 0;
             if let Some(description) = self.failover_history.check(&self.world, *host, event, probes_fail) {
                 self.record_violation(Violation {
                     id: "I18",
@@ -287,7 +290,7 @@ impl Run {
         }
         for label in &output.written {
             let label = self.audit_promotion(label);
-            *self.counts.told.entry(label).or_default() += 1;
+            *self.counts.events.entry(label).or_default() += 1;
         }
         for (host, reply) in &output.replies {
             self.add_trace_line(
@@ -298,7 +301,7 @@ impl Run {
     }
 
     pub(super) fn add_trace_line(&mut self, site: Option<Site>, line: std::fmt::Arguments<'_>) {
-        if let Some(recording) = &mut self.film {
+        if let Some(recording) = &mut self.recording {
             recording.add_line(self.world.now, site, &line.to_string());
         }
         if let Some(trace) = &mut self.trace {

@@ -47,7 +47,7 @@ impl World {
         }
         self.acknowledge_mixed(host, &before, acks);
         self.acknowledge(host);
-        output.possible.push(super::event::Event::Look(host));
+        output.possible.push(super::event::Event::Probe(host));
         true
     }
 

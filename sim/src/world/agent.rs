@@ -226,7 +226,7 @@ impl World {
                 Output::Event(event) => {
                     self.audit_event(host, &event);
                     self.reinit_after_failed_rewind(host, &event, output);
-                    output.told.push((host, event));
+                    output.events.push((host, event));
                 }
                 Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
                 Output::Suspend { .. } => self.request_suspension(host, output),
@@ -287,10 +287,10 @@ impl World {
         if let Some((_, operation)) = machine.order.take() {
             self.interrupt(host, &operation);
         }
-        self.flights.retain(|envelope| envelope.host != host || matches!(envelope.cargo, Message::Ask(..)));
+        self.flights.retain(|envelope| envelope.host != host || matches!(envelope.message, Message::Ask(..)));
         // Requests already sent may still be applied, but their responses have no connection to return on.
         for envelope in self.flights.iter_mut().filter(|envelope| envelope.host == host) {
-            if let Message::Ask(op, _) = &mut envelope.cargo {
+            if let Message::Ask(op, _) = &mut envelope.message {
                 *op = UNAWAITED;
             }
         }

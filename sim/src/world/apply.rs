@@ -28,11 +28,11 @@ impl World {
             Event::Fail(host, op) => self.fail(*host, *op, output),
             Event::Unheard(host, op) => self.perform_as_failed(*host, *op, output),
             Event::GuardFires(host) => self.guard_fires(*host, output),
-            Event::Look(host) | Event::LookFails(host) if self.probed_inquiry(*host).is_some() => {
-                self.answer_probed(*host, *event == Event::LookFails(*host), output)
+            Event::Probe(host) | Event::ProbeFails(host) if self.probed_inquiry(*host).is_some() => {
+                self.answer_probed(*host, *event == Event::ProbeFails(*host), output)
             }
-            Event::Look(host) => self.confirm_cluster_mode(*host, output) | self.probe(*host, output),
-            Event::LookFails(host) => self.probe_fails(*host, output),
+            Event::Probe(host) => self.confirm_cluster_mode(*host, output) | self.probe(*host, output),
+            Event::ProbeFails(host) => self.probe_fails(*host, output),
             Event::Replicate(host) => self.replicate(*host, output),
             Event::Replayed(host) => self.replayed(*host, output),
             Event::Contact(host, answered) => self.answer_probe(*host, *answered, output),

@@ -19,7 +19,7 @@ pub struct Bounds {
     /// may still take effect.
     pub late_answers: bool,
     /// The maximum total number of faults of all enabled kinds, not counting lost ticks; `None` for no limit.
-    pub troubles: Option<u8>,
+    pub faults: Option<u8>,
     /// The maximum total number of ticks that clocks lose; `None` for no limit.
     pub slips: Option<u8>,
     /// The maximum number of timed-out requests that may still reach the store.
@@ -72,7 +72,7 @@ pub struct Bounds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EventCounts {
     /// Faults of all kinds.
-    pub troubles: u8,
+    pub faults: u8,
     /// Ticks lost by clocks.
     pub slips: u8,
     /// Agent crashes.

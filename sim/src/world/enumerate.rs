@@ -13,7 +13,9 @@ pub use super::bounds::{ANY, Bounds, EventCounts};
 /// Whether the event counts as a fault, as opposed to a normal step or a repair.
 fn is_fault(event: &Event) -> bool {
     match event {
-        Event::Stall(_) | Event::Lose(_) | Event::Fail(..) | Event::Unheard(..) | Event::LookFails(_) => true,
+        Event::Stall(_) | Event::Lose(_) | Event::Fail(..) | Event::Unheard(..) | Event::ProbeFails(_) => {
+            true
+        }
         Event::Fault(fault) => !matches!(
             fault,
             Fault::AgentStarts(_)
@@ -33,7 +35,7 @@ fn is_fault(event: &Event) -> bool {
         | Event::Expire(..)
         | Event::Perform(..)
         | Event::GuardFires(_)
-        | Event::Look(_)
+        | Event::Probe(_)
         | Event::Replicate(_)
         | Event::Replayed(_)
         | Event::Contact(..)
@@ -54,7 +56,7 @@ impl World {
     }
 
     fn allows_fault(&self) -> bool {
-        self.setup.bounds.troubles.is_none_or(|bound| self.spent.troubles < bound)
+        self.setup.bounds.faults.is_none_or(|bound| self.spent.faults < bound)
     }
 
     /// Lists the enabled events.
@@ -88,7 +90,7 @@ impl World {
         let requests = self
             .flights
             .iter()
-            .filter(|envelope| !envelope.stalled && matches!(envelope.cargo, Message::Ask(..)));
+            .filter(|envelope| !envelope.stalled && matches!(envelope.message, Message::Ask(..)));
         let mut any = false;
         for request in requests {
             any = true;
@@ -145,16 +147,16 @@ impl World {
 
     fn delivery_events(&self, events: &mut Vec<Event>) {
         for envelope in &self.flights {
-            let ready = match envelope.cargo {
+            let ready = match envelope.message {
                 Message::Ask(..) => self.store.up,
                 Message::Arm(..) => true,
                 Message::Answer(..)
                 | Message::News(_)
                 | Message::Done(..)
                 | Message::Guard(_)
-                | Message::Plea { .. }
+                | Message::FailsafeRequest { .. }
                 | Message::Pause(_)
-                | Message::Promise(_) => self.hosts[usize::from(envelope.host)].listens(),
+                | Message::Grant(_) => self.hosts[usize::from(envelope.host)].listens(),
             };
             if ready {
                 events.push(Event::Deliver(envelope.id));
@@ -184,8 +186,8 @@ impl World {
             }
         }
         if self.probed_inquiry(host).is_some() {
-            events.push(Event::Look(host));
-            events.extend(self.allows_fault().then_some(Event::LookFails(host)));
+            events.push(Event::Probe(host));
+            events.extend(self.allows_fault().then_some(Event::ProbeFails(host)));
         }
         if machine.postgres.orphans {
             events.push(Event::OrphansEnd(host));
@@ -201,16 +203,16 @@ impl World {
 
     /// Whether a request may time out. Without message loss, only one that can no longer be answered does.
     pub(super) fn may_expire(&self, host: HostId, op: OpId) -> bool {
-        let arrives = self.flights.iter().any(|envelope| match &envelope.cargo {
+        let arrives = self.flights.iter().any(|envelope| match &envelope.message {
             Message::Ask(id, _) => envelope.host == host && *id == op && self.store.up,
             Message::Answer(id, _) => envelope.host == host && *id == op,
             Message::News(_)
             | Message::Done(..)
             | Message::Arm(..)
             | Message::Guard(_)
-            | Message::Plea { .. }
+            | Message::FailsafeRequest { .. }
             | Message::Pause(_)
-            | Message::Promise(_) => false,
+            | Message::Grant(_) => false,
         });
         self.setup.bounds.loss || !arrives
     }
@@ -270,7 +272,7 @@ impl World {
         if bounds.watch_breaks && self.allows_fault() {
             let broken = |host: HostId| {
                 let mut watch_event = self.flights.iter().filter(|envelope| envelope.host == host);
-                watch_event.any(|envelope| matches!(envelope.cargo, Message::News(WatchEvent::Interrupted)))
+                watch_event.any(|envelope| matches!(envelope.message, Message::News(WatchEvent::Interrupted)))
             };
             let hosts =
                 (0u8..).zip(&self.hosts).filter(|(host, machine)| machine.node().is_some() && !broken(*host));
@@ -306,8 +308,8 @@ impl World {
             }
         };
         let spent = &mut self.spent;
-        if bounds.troubles.is_some() && is_fault(event) {
-            spent.troubles += 1;
+        if bounds.faults.is_some() && is_fault(event) {
+            spent.faults += 1;
         }
         match event {
             Event::Fault(Fault::AgentDies(_) | Fault::AgentDiesAfterOrder(_)) => {

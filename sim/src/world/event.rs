@@ -48,9 +48,11 @@ pub enum Event {
     /// The guard's kill deadline expires and it kills PostgreSQL.
     GuardFires(HostId),
     /// The agent probes its PostgreSQL.
-    Look(HostId),
+    #[serde(rename = "look")]
+    Probe(HostId),
     /// The agent's probe of its PostgreSQL times out.
-    LookFails(HostId),
+    #[serde(rename = "look_fails")]
+    ProbeFails(HostId),
     /// A standby receives all WAL that its upstream has.
     Replicate(HostId),
     /// A standby finishes replaying its local WAL and accepts connections.
@@ -232,8 +234,8 @@ impl fmt::Display for Event {
                 write!(f, "operation {} of {} takes effect but is reported as failed", op.0, name(*host))
             }
             Event::GuardFires(host) => write!(f, "the guard of {} kills PostgreSQL", name(*host)),
-            Event::Look(host) => write!(f, "{} probes its PostgreSQL", name(*host)),
-            Event::LookFails(host) => write!(f, "the PostgreSQL probe of {} times out", name(*host)),
+            Event::Probe(host) => write!(f, "{} probes its PostgreSQL", name(*host)),
+            Event::ProbeFails(host) => write!(f, "the PostgreSQL probe of {} times out", name(*host)),
             Event::Replicate(host) => write!(f, "{} receives WAL", name(*host)),
             Event::Replayed(host) => write!(f, "{} has replayed its own WAL", name(*host)),
             Event::Contact(host, true) => write!(f, "{} reaches the leader", name(*host)),

@@ -111,7 +111,7 @@ impl World {
             return false;
         };
         data.damaged = true;
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         true
     }
 
@@ -196,7 +196,7 @@ impl World {
         output.possible.extend(machine.waiting.iter().map(|(op, _)| Event::Expire(host, *op)));
         // An externally driven agent has its own timers.
         output.possible.extend((!self.setup.outside).then_some(Event::Wake(host)));
-        output.possible.extend([Event::Look(host), Event::Replicate(host)]);
+        output.possible.extend([Event::Probe(host), Event::Replicate(host)]);
         output.possible.extend(machine.order.as_ref().map(|(op, _)| Event::Perform(host, *op)));
         self.enable_replication(host, output);
         if matches!(machine.guard, SimGuard::Armed { .. }) {
@@ -216,7 +216,7 @@ impl World {
         }
         machine.postgres.die();
         self.abort_operation(host, output);
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         true
     }
 
@@ -306,7 +306,7 @@ impl World {
         if std::mem::replace(&mut self.store.up, true) {
             return false;
         }
-        let requests = self.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Ask(..)));
+        let requests = self.flights.iter().filter(|envelope| matches!(envelope.message, Message::Ask(..)));
         output.possible.extend(requests.map(|envelope| Event::Deliver(envelope.id)));
         for host in 0..self.hosts.len() as HostId {
             self.watch_breaks(host, output);
@@ -318,7 +318,8 @@ impl World {
         if matches!(self.hosts[usize::from(host)].agent, Agent::Down) {
             return false;
         }
-        self.flights.retain(|envelope| envelope.host != host || !matches!(envelope.cargo, Message::News(_)));
+        self.flights
+            .retain(|envelope| envelope.host != host || !matches!(envelope.message, Message::News(_)));
         self.send(host, Message::News(WatchEvent::Interrupted), output);
         self.send_maintenance_setting(host, output);
         true
@@ -327,7 +328,7 @@ impl World {
     /// In a model, lets the agent notice a spontaneously broken watch arbitrarily late.
     fn delay_watch_notice(&mut self, host: HostId) -> bool {
         let silent = |envelope: &&mut Envelope| {
-            envelope.host == host && matches!(envelope.cargo, Message::News(WatchEvent::Interrupted))
+            envelope.host == host && matches!(envelope.message, Message::News(WatchEvent::Interrupted))
         };
         let broken = self.flights.iter_mut().filter(silent);
         broken.for_each(|envelope| envelope.stalled = self.setup.bounds.prompt);
@@ -370,7 +371,7 @@ impl World {
         }
         machine.postgres.die();
         self.abort_operation(host, output);
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         true
     }
 }

@@ -152,7 +152,7 @@ pub struct Envelope {
     /// The sender of a store request, or the recipient of any other message.
     pub host: u8,
     /// The message.
-    pub cargo: Message,
+    pub message: Message,
     /// Whether this request or response may be delayed or lost, in a model that otherwise delivers at once.
     pub stalled: bool,
 }
@@ -175,7 +175,7 @@ pub enum Message {
     /// Whether maintenance mode is on, according to the settings in the store.
     Pause(bool),
     /// A failsafe request from the leader.
-    Plea {
+    FailsafeRequest {
         /// The requesting host.
         by: u8,
         /// The time of the request on the requester's clock.
@@ -184,7 +184,7 @@ pub enum Message {
         command: Command,
     },
     /// A failsafe grant for the leader.
-    Promise(FailsafeGrant),
+    Grant(FailsafeGrant),
 }
 
 impl Host {

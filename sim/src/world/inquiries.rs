@@ -32,7 +32,7 @@ impl World {
             && let Some(member) = self.setup.host(member)
         {
             let command = Command::FailsafeRequest { epoch, nonce, ttl, end };
-            self.send(member, host::Message::Plea { by, asked: inquiry.asked, command }, output);
+            self.send(member, host::Message::FailsafeRequest { by, asked: inquiry.asked, command }, output);
         }
     }
 

@@ -16,7 +16,7 @@ impl World {
     pub(crate) fn send(&mut self, host: HostId, message: Message, output: &mut StepOutput) {
         let id = self.next_flight;
         self.next_flight += 1;
-        self.flights.push(Envelope { id, host, cargo: message, stalled: false });
+        self.flights.push(Envelope { id, host, message, stalled: false });
         output.possible.push(Event::Deliver(id));
     }
 
@@ -24,18 +24,18 @@ impl World {
         let Some(at) = self.flights.iter().position(|envelope| envelope.id == id) else { return false };
         let host = self.flights[at].host;
         let listens = self.is_reachable(host);
-        let (link, ready) = match self.flights[at].cargo {
+        let (link, ready) = match self.flights[at].message {
             Message::Ask(..) => (Some((Site::Host(host), Site::Store)), self.store.up),
             Message::Answer(..) | Message::News(_) | Message::Pause(_) => {
                 (Some((Site::Store, Site::Host(host))), listens)
             }
-            Message::Plea { by, .. } => (Some((Site::Host(by), Site::Host(host))), listens),
+            Message::FailsafeRequest { by, .. } => (Some((Site::Host(by), Site::Host(host))), listens),
             // The link was checked when the message was sent.
-            Message::Promise(_) | Message::Done(..) | Message::Guard(_) => (None, listens),
+            Message::Grant(_) | Message::Done(..) | Message::Guard(_) => (None, listens),
             Message::Arm(..) => (None, true),
         };
         // The next agent has a new connection to the guard.
-        let has_no_receiver = matches!(self.flights[at].cargo, Message::Guard(_))
+        let has_no_receiver = matches!(self.flights[at].message, Message::Guard(_))
             && self.hosts[usize::from(host)].node().is_none();
         if has_no_receiver || link.is_some_and(|link| self.cuts.contains(&link)) {
             self.flights.remove(at);
@@ -45,11 +45,11 @@ impl World {
             return false;
         }
         let envelope = self.flights.remove(at);
-        match envelope.cargo {
+        match envelope.message {
             Message::Ask(op, request) => {
                 self.apply_store_request(host, op, &request, output);
                 let answer = |other: &&mut Envelope| {
-                    other.host == host && matches!(other.cargo, Message::Answer(id, _) if id == op)
+                    other.host == host && matches!(other.message, Message::Answer(id, _) if id == op)
                 };
                 let answer = self.flights.iter_mut().find(answer);
                 answer.into_iter().for_each(|answer| answer.stalled = envelope.stalled);
@@ -69,7 +69,7 @@ impl World {
             Message::Done(op, result) => return self.feed_input(host, Input::Performed(op, result), output),
             Message::Guard(guard) => return self.feed_input(host, Input::Guard(guard), output),
             Message::Arm(epoch, until) => self.arm(host, epoch, until, output),
-            Message::Plea { by, asked, command } => {
+            Message::FailsafeRequest { by, asked, command } => {
                 let Command::FailsafeRequest { epoch, .. } = command else { return false };
                 // Operator requests use IDs below 1,000.
                 let request = RequestId(1_000 + u64::from(id));
@@ -77,7 +77,7 @@ impl World {
                 self.host(host).asked.push((request, by, FailsafeGrant { member, epoch, asked }));
                 return self.feed_input(host, Input::Command(request, command), output);
             }
-            Message::Promise(grant) => {
+            Message::Grant(grant) => {
                 return self.feed_input(host, self.answer_with_grant(host, &grant), output);
             }
             Message::Pause(paused) => {
@@ -106,7 +106,7 @@ impl World {
         let before = self.flights.len();
         self.flights.retain(|envelope| {
             envelope.id != id
-                || matches!(envelope.cargo, Message::Done(..) | Message::Arm(..) | Message::Guard(_))
+                || matches!(envelope.message, Message::Done(..) | Message::Arm(..) | Message::Guard(_))
         });
         self.flights.len() < before
     }
@@ -114,7 +114,8 @@ impl World {
     /// Marks a store request or a failsafe request as delayed, in a model where requests are otherwise answered at once.
     pub(crate) fn stall(&mut self, id: MessageId) -> bool {
         let fresh = |envelope: &&mut Envelope| {
-            envelope.id == id && matches!(envelope.cargo, Message::Ask(..) | Message::Plea { .. })
+            envelope.id == id
+                && matches!(envelope.message, Message::Ask(..) | Message::FailsafeRequest { .. })
         };
         let request = self.flights.iter_mut().find(fresh);
         request.is_some_and(|request| !std::mem::replace(&mut request.stalled, true))
@@ -188,7 +189,7 @@ impl World {
 
     /// The transactions in flight that the store would commit now, each with its sender.
     pub(crate) fn pending_writes(&self) -> impl Iterator<Item = (HostId, &Txn)> {
-        self.flights.iter().filter_map(|envelope| match &envelope.cargo {
+        self.flights.iter().filter_map(|envelope| match &envelope.message {
             Message::Ask(_, Request::Transact(txn)) if self.store.would_commit(txn) => {
                 Some((envelope.host, txn))
             }
@@ -220,7 +221,7 @@ impl World {
         }
         self.host(host).waiting.remove(at);
         let reads = self.flights.iter().any(|envelope| {
-            envelope.host == host && matches!(&envelope.cargo, Message::Ask(id, Request::Read) if *id == op)
+            envelope.host == host && matches!(&envelope.message, Message::Ask(id, Request::Read) if *id == op)
         });
         // A node matches responses by ID, so the kind of an empty response does not matter to it.
         let response = if reads { Response::Read(None) } else { Response::Transact(TxnResult::Unknown) };

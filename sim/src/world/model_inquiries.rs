@@ -63,15 +63,16 @@ impl World {
             return true;
         }
         if let Some(host) = (0..self.hosts.len() as HostId).find(|host| self.is_comparing_wal(*host)) {
-            events.push(Event::Look(host));
-            events.extend(may_stall.then_some(Event::LookFails(host)));
+            events.push(Event::Probe(host));
+            events.extend(may_stall.then_some(Event::ProbeFails(host)));
             return true;
         }
         if !self.setup.bounds.prompt {
             return false;
         }
-        let is_new =
-            |envelope: &&Envelope| !envelope.stalled && matches!(envelope.cargo, Message::Plea { .. });
+        let is_new = |envelope: &&Envelope| {
+            !envelope.stalled && matches!(envelope.message, Message::FailsafeRequest { .. })
+        };
         let Some(request) = self.flights.iter().find(is_new) else { return false };
         events.push(Event::Deliver(request.id));
         events.extend(may_stall.then_some(Event::Stall(request.id)));
@@ -83,11 +84,11 @@ impl World {
         let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.instant);
         let is_lost = |open: &&Inquiry| {
             let Question::Grant { member, .. } = &open.question else { return false };
-            !self.flights.iter().any(|envelope| match &envelope.cargo {
-                Message::Plea { by, asked, .. } => {
+            !self.flights.iter().any(|envelope| match &envelope.message {
+                Message::FailsafeRequest { by, asked, .. } => {
                     (*by, *asked) == (host, open.asked) && self.setup.name(envelope.host) == member
                 }
-                Message::Promise(grant) => {
+                Message::Grant(grant) => {
                     envelope.host == host && grant.asked == open.asked && grant.member == *member
                 }
                 _ => false,
@@ -105,9 +106,8 @@ impl World {
         let (machine, now) = (&self.hosts[usize::from(host)], self.local(host));
         let Some(node) = machine.running().filter(|_| self.setup.instant) else { return false };
         let is_in_flight = |op: OpId| {
-            let carries =
-                |cargo: &Message| matches!(cargo, Message::Ask(id, _) | Message::Answer(id, _) if *id == op);
-            self.flights.iter().any(|envelope| envelope.host == host && carries(&envelope.cargo))
+            let carries = |message: &Message| matches!(message, Message::Ask(id, _) | Message::Answer(id, _) if *id == op);
+            self.flights.iter().any(|envelope| envelope.host == host && carries(&envelope.message))
         };
         let config = node.config();
         let timeout = Span(config.ttl.0 / 2);

@@ -322,7 +322,7 @@ impl World {
     ) -> Result<(), Failure> {
         self.set_source(host, Some((self.route(host, from, epoch), epoch)))?;
         output.possible.push(Event::Replicate(host));
-        output.possible.push(Event::Look(from));
+        output.possible.push(Event::Probe(from));
         Ok(())
     }
 
@@ -386,7 +386,7 @@ impl World {
             return Err(Failure::TimedOut);
         }
         self.checkpoint(host);
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ pub struct StepOutput {
     /// The events that the step enabled. The simulator assigns each a time.
     pub possible: Vec<Event>,
     /// The events that the nodes emitted.
-    pub told: Vec<(HostId, primacy_core::Event)>,
+    pub events: Vec<(HostId, primacy_core::Event)>,
     /// The role transition of each input that a node handled.
     pub moves: Vec<Transition>,
     /// The labels of the nodes' effects.
@@ -26,7 +26,7 @@ pub struct StepOutput {
 impl StepOutput {
     /// Empties all lists and keeps their capacity.
     pub fn clear(&mut self) {
-        let StepOutput { possible, told: acknowledged, moves, effects, written, inputs, replies, exits } =
+        let StepOutput { possible, events: acknowledged, moves, effects, written, inputs, replies, exits } =
             self;
         possible.clear();
         acknowledged.clear();

@@ -32,7 +32,8 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         let reachable = !matches!(machine.agent, Agent::Down) && self.passes(Site::Store, Site::Host(host));
         let changed = machine.paused != self.paused;
-        self.flights.retain(|envelope| envelope.host != host || !matches!(envelope.cargo, Message::Pause(_)));
+        self.flights
+            .retain(|envelope| envelope.host != host || !matches!(envelope.message, Message::Pause(_)));
         if reachable && changed {
             self.send(host, Message::Pause(self.paused), output);
         }
@@ -57,7 +58,7 @@ impl World {
         if !(self.paused && machine.paused && runs) || machine.order.is_some() {
             return false;
         }
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         self.stop(host, output).is_ok()
     }
 
@@ -76,7 +77,7 @@ impl World {
         {
             return false;
         }
-        output.possible.push(Event::Look(host));
+        output.possible.push(Event::Probe(host));
         self.start_in_place(host, output).is_ok()
     }
 }

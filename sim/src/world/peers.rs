@@ -37,7 +37,7 @@ impl World {
             self.note_lease_activity(host);
         }
         if granted && self.passes(Site::Host(host), Site::Host(by)) {
-            self.send(by, Message::Promise(grant), output);
+            self.send(by, Message::Grant(grant), output);
         }
     }
 

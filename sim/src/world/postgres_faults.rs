@@ -191,7 +191,7 @@ impl World {
     }
 
     pub(super) fn resume_instance(&mut self, host: HostId, output: &mut StepOutput) -> bool {
-        output.possible.extend([Event::Look(host), Event::Replicate(host), Event::Replayed(host)]);
+        output.possible.extend([Event::Probe(host), Event::Replicate(host), Event::Replayed(host)]);
         self.enable_replication(host, output);
         true
     }

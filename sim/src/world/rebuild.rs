@@ -31,7 +31,7 @@ impl World {
     /// Restores the store from its last backup. Requests in flight to the old store are lost.
     pub(crate) fn store_restored(&mut self, output: &mut StepOutput) -> bool {
         let Some(backup) = self.backup.take().filter(|_| self.all_have_joined()) else { return false };
-        self.flights.retain(|envelope| !matches!(envelope.cargo, Message::Ask(..)));
+        self.flights.retain(|envelope| !matches!(envelope.message, Message::Ask(..)));
         self.replace_store(View::clone(&backup), output);
         true
     }

@@ -29,7 +29,7 @@ impl World {
         let replays =
             machine.awake() && !machine.postgres.hangs() && std::mem::take(&mut machine.postgres.replays);
         if replays {
-            output.possible.push(Event::Look(host));
+            output.possible.push(Event::Probe(host));
         }
         replays
     }

@@ -34,17 +34,17 @@ impl World {
     fn stall_undeliverable(&mut self) {
         for at in 0..self.flights.len() {
             let envelope = &self.flights[at];
-            let waits = match envelope.cargo {
+            let waits = match envelope.message {
                 Message::Ask(op, _) => {
                     op == UNAWAITED || !self.store.up || !self.hosts[usize::from(envelope.host)].listens()
                 }
                 Message::Answer(..) => true,
-                Message::Plea { .. } => !self.hosts[usize::from(envelope.host)].listens(),
+                Message::FailsafeRequest { .. } => !self.hosts[usize::from(envelope.host)].listens(),
                 Message::News(_)
                 | Message::Done(..)
                 | Message::Arm(..)
                 | Message::Guard(_)
-                | Message::Promise(_)
+                | Message::Grant(_)
                 | Message::Pause(_) => false,
             };
             self.flights[at].stalled |= waits && self.setup.bounds.prompt;
@@ -73,12 +73,12 @@ impl World {
     fn is_due(&self, at: usize) -> bool {
         let (envelope, bounds) = (&self.flights[at], &self.setup.bounds);
         let machine = &self.hosts[usize::from(envelope.host)];
-        match &envelope.cargo {
+        match &envelope.message {
             Message::Answer(..) => bounds.prompt && !envelope.stalled && machine.listens(),
             // Failsafe grants arrive at once. Delaying a grant has the same effect as delaying its request,
             // so the model delays only requests.
-            Message::Promise(_) => bounds.prompt && machine.listens(),
-            Message::Ask(..) | Message::Plea { .. } => false,
+            Message::Grant(_) => bounds.prompt && machine.listens(),
+            Message::Ask(..) | Message::FailsafeRequest { .. } => false,
             Message::Arm(..) | Message::News(WatchEvent::Changed(..)) => true,
             Message::News(WatchEvent::Interrupted) => {
                 machine.listens() && !envelope.stalled && (bounds.prompt || !bounds.watch_breaks)
@@ -93,12 +93,12 @@ impl World {
         let (id, host) = (self.flights[at].id, self.flights[at].host);
         let machine = &self.hosts[usize::from(host)];
         let missed = self.flights.iter().any(|envelope| {
-            envelope.host == host && matches!(envelope.cargo, Message::News(WatchEvent::Interrupted))
+            envelope.host == host && matches!(envelope.message, Message::News(WatchEvent::Interrupted))
         });
-        match &self.flights[at].cargo {
+        match &self.flights[at].message {
             Message::News(WatchEvent::Changed(..)) if missed => drop(self.flights.remove(at)),
             Message::News(WatchEvent::Changed(..)) if !machine.listens() && machine.node().is_some() => {
-                self.flights[at].cargo = Message::News(WatchEvent::Interrupted);
+                self.flights[at].message = Message::News(WatchEvent::Interrupted);
             }
             Message::Done(..) | Message::Guard(_) | Message::News(_) | Message::Pause(_)
                 if !machine.listens() =>
@@ -144,7 +144,7 @@ impl World {
         let mut zombies = Vec::new();
         let mut gone: Vec<MessageId> = Vec::new();
         for envelope in &self.flights {
-            match &envelope.cargo {
+            match &envelope.message {
                 Message::Answer(op, _) if !awaited(self, envelope.host, *op) => gone.push(envelope.id),
                 Message::Ask(op, Request::Read) if !awaited(self, envelope.host, *op) => {
                     gone.push(envelope.id)
@@ -165,7 +165,7 @@ impl World {
         let kept: Vec<MessageId> = zombies.iter().skip(over).map(|(id, _, _)| *id).collect();
         self.flights.retain(|envelope| !gone.contains(&envelope.id));
         for envelope in self.flights.iter_mut().filter(|envelope| kept.contains(&envelope.id)) {
-            if let Message::Ask(op, _) = &mut envelope.cargo {
+            if let Message::Ask(op, _) = &mut envelope.message {
                 *op = UNAWAITED;
             }
         }

@@ -25,7 +25,7 @@ pub struct Scenario {
     /// The conditions that must hold at the end.
     pub expects: Vec<Expect>,
     /// The expected simulator trace; empty until `cargo sim scenario --write` has recorded one.
-    pub told: String,
+    pub trace: String,
 }
 
 /// One fault of a scenario.
@@ -106,7 +106,7 @@ pub fn parse(name: &str, text: &str) -> Result<Scenario, String> {
         lasts_ms: 30_000,
         steps: Vec::new(),
         expects: Vec::new(),
-        told: trace.replace("\r\n", "\n"),
+        trace: trace.replace("\r\n", "\n"),
     };
     for (number, line) in (1..).zip(header.lines()) {
         scenario.parse_line(line.trim()).map_err(|e| format!("line {number}: {e}"))?;
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(scenario.steps[0], dies);
         assert_eq!(scenario.steps[1].for_ms, 0);
         assert_eq!(scenario.expects, [Expect::ReturnBy(RejoinMethod::Rewind), Expect::NoLoss]);
-        assert_eq!(scenario.told, "  trace\n");
+        assert_eq!(scenario.trace, "  trace\n");
         assert!(Scenario::with_trace(TEXT, "new\n").ends_with("no loss\n----\nnew\n"));
     }
 

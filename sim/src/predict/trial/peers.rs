@@ -46,7 +46,7 @@ impl Trial {
     pub(super) fn look(&mut self, host: HostId) {
         let dead_walsenders = self.dead_walsenders(host);
         if dead_walsenders.is_empty() {
-            self.apply(&Event::Look(host));
+            self.apply(&Event::Probe(host));
         } else if self.run.world.hosts[usize::from(host)].order.is_none() {
             let mut observation = self.run.world.observe(host);
             add_followers(&mut observation.instance, dead_walsenders);

@@ -155,7 +155,7 @@ impl Trial {
 
     fn take(&mut self, step: Step) {
         match step {
-            Step::World(Event::Look(host)) => self.look(host),
+            Step::World(Event::Probe(host)) => self.look(host),
             Step::World(Event::GuardFires(host)) if !self.is_guard_due(host) => {}
             Step::World(event) => self.apply(&event),
             Step::Poll => self.poll(),
@@ -182,7 +182,7 @@ impl Trial {
         let mut output = std::mem::take(&mut self.output);
         self.write_wal(&mut output);
         if action(&mut self.run.world, &mut output) {
-            for (host, event) in &output.told {
+            for (host, event) in &output.events {
                 let member = self.run.world.setup.name(*host).clone();
                 self.add_trace_line(format_args!("{member} {event}"));
             }

@@ -35,7 +35,7 @@ impl Trial {
                 let Some(until) = self.run.world.guard_acts_at(host) else { return };
                 machine.clock.when(until).saturating_sub(self.now()) + self.draw(BRIEF_US)
             }
-            Event::Look(_) | Event::Replayed(_) | Event::OrphansEnd(_) => self.draw(BRIEF_US),
+            Event::Probe(_) | Event::Replayed(_) | Event::OrphansEnd(_) => self.draw(BRIEF_US),
             Event::Fault(_) | Event::Operate(..) => 0,
             // The workload and replication are continuous, and the etcd client has its own timeout.
             _ => return,
@@ -72,18 +72,18 @@ impl Trial {
         let Some(at) = self.run.world.flights.iter().rposition(|envelope| envelope.id == id) else { return };
         let (host, now, local) = (self.run.world.flights[at].host, self.now(), self.draw(LOCAL_US));
         let dead_walsenders = self.dead_walsenders(host);
-        let delay = match &mut self.run.world.flights[at].cargo {
+        let delay = match &mut self.run.world.flights[at].message {
             Message::Ask(op, request) => {
                 let (op, writes) = (*op, *request != primacy_core::store::Request::Read);
                 return self.send_request(host, id, op, writes);
             }
             Message::Answer(..) => return self.send_from_etcd(host, id, false),
             Message::News(_) | Message::Pause(_) => return self.send_from_etcd(host, id, true),
-            Message::Plea { by, .. } => {
+            Message::FailsafeRequest { by, .. } => {
                 let by = *by;
                 self.rtt(by, host) * REQUEST_ROUND_TRIPS - self.rtt(by, host) / 2
             }
-            Message::Promise(grant) => {
+            Message::Grant(grant) => {
                 let member = grant.member.clone();
                 self.run.world.setup.host(&member).map_or(0, |member| self.rtt(member, host) / 2)
             }

@@ -163,7 +163,7 @@ impl Trial {
         let Some(upstream) = self.upstream(host) else { return };
         self.apply(&Event::Replicate(host));
         self.change(|_, _| true);
-        self.after(self.rtt(host, upstream) / 2, Step::World(Event::Look(upstream)));
+        self.after(self.rtt(host, upstream) / 2, Step::World(Event::Probe(upstream)));
     }
 
     /// The lost standbys that this host's PostgreSQL still reports as streaming.
