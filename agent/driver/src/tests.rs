@@ -147,10 +147,10 @@ fn unanswered_request_is_unknown_at_its_deadline() {
     let world = World::default();
     let mut running = world.started();
     assert_eq!(world.requests.get(), 1);
-    world.at(Time(1) + Span::millis(400) - Span(1));
+    world.at(Time(1) + Span::millis(2_500) - Span(1));
     step(running.as_mut());
-    assert!(world.inputs().is_empty());
-    world.at(Time(1) + Span::millis(400));
+    assert_eq!(world.inputs(), [Input::Wake], "the read is overdue, but still open");
+    world.at(Time(1) + Span::millis(2_500));
     // The response is ready in the same poll as the deadline, so it counts as late.
     world.answer.replace(Some(Response::Read(Some(View::default()))));
     step(running.as_mut());

@@ -415,7 +415,9 @@ impl ExternalIo for AgentIo {
             }
             Some(input) = self.status.next_message() => input,
             () = self.backlog_changed.notified() => Input::ReplayBacklog(self.backlog.get()),
-            () = self.facts_outdated.notified() => Input::Cluster(self.cluster_facts(self.status.node().as_deref())),
+            () = self.facts_outdated.notified() => {
+                Input::Cluster(self.cluster_facts(self.status.node().as_deref()))
+            }
         }
     }
 }

@@ -10,6 +10,8 @@ use primacy_core::policy::crash::SAVING_MIN;
 use primacy_core::successor::Candidacy;
 use primacy_core::{Command, Event, Input, Lsn};
 
+const RESTART: Event = Event::PrimaryDied { restart: 1 };
+
 fn crash_at(end: u64) -> Instance {
     Instance::Stopped { data: data(at(2, end)), clean: false, signal: false }
 }
@@ -46,8 +48,11 @@ fn inventory(commits_end: Option<u64>) -> Answer {
 #[test]
 fn a_lossless_failover_is_reported_with_its_reason() {
     let mut a = examined(leader());
-    assert_eq!(a.answer(inventory(Some(190))), [Event::CrashFailover { replay_bytes: SAVING_MIN }]);
-    assert_eq!((a.role(), a.take_events()), ("leaving", vec![Event::PrimaryGivenUp]));
+    assert_eq!(
+        a.answer(inventory(Some(190))),
+        [Event::CrashFailover { replay_bytes: SAVING_MIN }, Event::PrimaryGivenUp]
+    );
+    assert_eq!(a.role(), "leaving");
 }
 
 #[test]
@@ -60,7 +65,10 @@ fn an_outdated_position_does_not_prevent_a_failover() {
     for end in [190, 180] {
         a.answer(Answer::Candidacy(Some(Candidacy::new(Lsn(end)))));
     }
-    assert_eq!(a.answer(inventory(Some(190))), [Event::CrashFailover { replay_bytes: SAVING_MIN }]);
+    assert_eq!(
+        a.answer(inventory(Some(190))),
+        [Event::CrashFailover { replay_bytes: SAVING_MIN }, Event::PrimaryGivenUp]
+    );
 }
 
 #[test]
@@ -71,7 +79,7 @@ fn a_missing_or_unknown_commit_leads_to_recovery() {
         (Answer::Unknown, RecoveryReason::Unknown),
     ] {
         let mut a = examined(leader());
-        assert_eq!(a.answer(answer), [Event::CrashRecovery { reason }]);
+        assert_eq!(a.answer(answer), [Event::CrashRecovery { reason }, RESTART]);
         assert_eq!(a.op(), Some(&Op::StartInPlace));
     }
 }
@@ -82,14 +90,14 @@ fn an_unconfirmed_quorum_leads_to_recovery() {
     a.write_watched([primacy_core::store::Record::Member(member("d", 1))]);
     a.observe(sync_primary(200, &[("b", 200), ("c", 200), ("d", 200)], sync_standbys(1, &["b", "c"])));
     let reason = RecoveryReason::QuorumChanges;
-    assert_eq!(examined(a).answer(inventory(Some(190))), [Event::CrashRecovery { reason }]);
+    assert_eq!(examined(a).answer(inventory(Some(190))), [Event::CrashRecovery { reason }, RESTART]);
 }
 
 #[test]
 fn a_short_recovery_starts_without_asking_the_standbys() {
     let mut a = leader();
     a.observe(crash_at(200));
-    assert_eq!(a.answer(Answer::ReplayBytes(SAVING_MIN - 1)), []);
+    assert_eq!(a.answer(Answer::ReplayBytes(SAVING_MIN - 1)), [RESTART]);
     assert_eq!((a.op(), a.node.inquiries().count()), (Some(&Op::StartInPlace), 0));
 }
 
@@ -108,7 +116,7 @@ fn an_expired_inquiry_leads_to_recovery() {
         heartbeat_until(&mut a, expiry - us(1));
         a.now = expiry;
         let notices = if is_answered { a.answer(inventory(Some(190))) } else { a.step(Input::Wake) };
-        assert_eq!(notices, [Event::CrashRecovery { reason: RecoveryReason::Unknown }]);
+        assert_eq!(notices, [Event::CrashRecovery { reason: RecoveryReason::Unknown }, RESTART]);
     }
 }
 
@@ -129,7 +137,10 @@ fn an_exit_after_a_crash_recovers_and_waits_for_a_standby() {
     for streams in [true, false] {
         let mut a = examined(leader());
         a.command(Command::Shutdown);
-        assert_eq!(a.answer(inventory(Some(191))), [Event::CrashRecovery { reason: RecoveryReason::Commit }]);
+        assert_eq!(
+            a.answer(inventory(Some(191))),
+            [Event::CrashRecovery { reason: RecoveryReason::Commit }, RESTART]
+        );
         let start = a.take_operation();
         assert_eq!((&start.operation.op, a.role()), (&Op::StartInPlace, "primary"));
         a.postgres = sync_primary(201, &[], sync_standbys(1, &["b", "c"]));

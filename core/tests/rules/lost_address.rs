@@ -33,8 +33,9 @@ fn unreachable_primary_hands_over_although_it_answers_the_agent() {
     a.observe(writable(at(2, 200), &[]));
     heartbeat_until(&mut a, until);
     assert_eq!(a.role(), "leaving");
-    let is_heartbeat_event = |event: &Event| matches!(event, Event::HeartbeatMissed { .. });
-    assert!(a.take_events().iter().all(is_heartbeat_event), "the server is not reported as hung");
+    let mut events = a.take_events();
+    events.retain(|event| !matches!(event, Event::HeartbeatMissed { .. }));
+    assert_eq!(events, [Event::AddressLost], "the server is not reported as hung");
 }
 
 #[test]

@@ -701,6 +701,9 @@ fn only_a_requested_restart_proceeds_if_the_leader_keeps_the_standby() {
 fn low_limits_restart_only_a_standby() {
     let (mut a, mut b) = (Host::primary(), Host::standby());
     assert_eq!((a.step(Input::LimitsTooLow), a.op()), (vec![], None));
-    assert_eq!((b.step(Input::LimitsTooLow), b.op()), (vec![Event::LimitsRestart], Some(&Op::Stop)));
+    assert_eq!(
+        (b.step(Input::LimitsTooLow), b.op()),
+        (vec![Event::Restarts, Event::LimitsRestart], Some(&Op::Stop))
+    );
     assert_eq!(b.step(Input::LimitsTooLow), [], "the agent repeats its report");
 }

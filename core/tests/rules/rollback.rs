@@ -80,7 +80,10 @@ fn reverted_primary_is_killed_and_releases_the_lease_after_maintenance() {
         a.observe(stopped(at(2, 250)));
         a.observe(writable(at(2, if has_overtaken { 400 } else { 251 }), &[]));
         if has_overtaken {
-            assert_eq!(a.step(Input::Reverted(data_dir_id("a"))), [Event::RevertedPrimary]);
+            assert_eq!(
+                a.step(Input::Reverted(data_dir_id("a"))),
+                [Event::RevertedPrimary, Event::LostLease { to: None }]
+            );
         }
         assert_eq!(a.op(), Some(&Op::Kill));
         a.settle();
