@@ -8,7 +8,7 @@ use super::goals::{
 use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
 use super::initial::{cloned, diverged, failed_over, isolated_from_store, with_doubled_ttl};
 use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
-use super::restrict::{commits_before_failover, fixed_order_if_frozen_or_without_store, until_new_primary};
+use super::restrict::{commits_before_failover, fixed_order, late_false_alarms, until_new_primary};
 use super::spec::{DEFAULT, NAMES, WorldSpec};
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{MachineId, Span, Strict};
@@ -232,8 +232,8 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "early-failover",
         question: "does a synchronous commit survive when a leader that seems unresponsive is replaced before its lease expires?",
-        limits: "three hosts, one commit, one fault, exact clocks; only stops take time; while an agent is frozen, simultaneous \
-             timers and store requests take one order; stops when a new primary accepts writes",
+        limits: "three hosts, one commit, one fault, exact clocks; only stops take time; simultaneous timers and store requests \
+             take one order; false alarms begin with the early failover timeout; stops when a new primary accepts writes",
         hosts: 3,
         configure: |config| (config.acks, config.ttl, config.suspect_after) = (1, Span(6), Span(3)),
         bounds: || Bounds {
@@ -251,7 +251,8 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         },
         restrict: |world, events| {
             commits_before_failover(world, events);
-            fixed_order_if_frozen_or_without_store(world, events);
+            fixed_order(world, events);
+            late_false_alarms(world, events);
             until_new_primary(world, events);
         },
         goals: &[WRITABLE, SYNC_COMMIT, REPLACED_EARLY],

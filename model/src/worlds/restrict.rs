@@ -56,6 +56,15 @@ pub(crate) fn accurate_probes(_: &World, events: &mut Vec<Event>) {
     }
 }
 
+/// A probe of a reachable leader fails only once its heartbeats have been missing for the early failover timeout.
+pub(crate) fn late_false_alarms(world: &World, events: &mut Vec<Event>) {
+    let Some(Event::Contact(host, true)) = events.first() else { return };
+    let Some(node) = world.hosts[usize::from(*host)].running() else { return };
+    if world.local(*host) < node.unchanged_since() + node.config().suspect_after {
+        accurate_probes(world, events);
+    }
+}
+
 /// Timers and timeouts that are due together fire in one order, and store requests that are sent together arrive in one order.
 pub(crate) fn fixed_order(world: &World, events: &mut Vec<Event>) {
     let is_prompt = |event: &Event| {
