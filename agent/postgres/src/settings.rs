@@ -46,7 +46,7 @@ pub struct Settings {
     /// The role that `pg_rewind` connects as: the superuser, or a role that may read the server's files.
     pub rewind: User,
     /// Synchronous mode: after a start, no commit is acknowledged until
-    /// [`Postgres::set_sync_standbys`](crate::Postgres::require) names the standbys.
+    /// [`Postgres::set_sync_standbys`](crate::Postgres::set_sync_standbys) names the standbys.
     pub synchronous: bool,
     /// The synchronous standbys are fixed rather than a quorum, so that `pg_stat_replication` shows them as
     /// `sync`.

@@ -45,7 +45,7 @@ pub struct Status {
     pub is_leader_current: bool,
     /// This primary is configured for a synchronous mode and has standbys, but its commits wait for none of them.
     pub commits_alone: bool,
-    /// New lease timings are waiting for the store; see [`Node::reconfigure`](crate::Node::reconfigure).
+    /// New lease timings are waiting for the store; see [`Input::Configure`](crate::Input::Configure).
     pub is_config_pending: bool,
     /// The end of the local WAL; `None` without a complete data directory.
     pub position: Option<Position>,
