@@ -3,7 +3,7 @@
 
 use crate::exec::Executable;
 use crate::proc::Proc;
-use crate::protocol::{AgentMessage, Command, FORMATS_OPTION, GuardMessage, Response, Upgrade, VERSION};
+use crate::protocol::{AgentMessage, FORMATS_OPTION, GuardMessage, Response, Upgrade, VERSION};
 use crate::server::{LOG, Options, SOCKET};
 use crate::socket::ShortPath;
 use crate::watchdog::Margin;
@@ -158,7 +158,7 @@ impl Client {
         if self.version() < 4 {
             return Err(Error::Refused("its release cannot suspend PostgreSQL".to_owned()));
         }
-        self.send(Command::Suspend { epoch, until }, deadline).await
+        self.request(Request::Suspend { epoch, until }, deadline).await
     }
 
     /// The guard's protocol version; 1 until it has answered.
@@ -205,8 +205,8 @@ impl Client {
     /// # Errors
     /// See [`Error`]. A guard of protocol version 1 rejects the request until all processes have exited.
     pub async fn fence(&self, deadline: Instant) -> Result<bool, Error> {
-        let command = if self.version() >= 2 { Command::Fence } else { Command::V1(Request::Kill) };
-        Ok(self.send(command, deadline).await?.left != Some(true))
+        let command = if self.version() >= 2 { Request::Fence } else { Request::Kill };
+        Ok(self.request(command, deadline).await?.left != Some(true))
     }
 
     /// Whether the guard can be [upgraded](Client::upgrade) while it runs.
@@ -227,7 +227,7 @@ impl Client {
         if !self.can_upgrade() {
             return Err(Error::Refused("its release has no live upgrade".to_owned()));
         }
-        self.send(Command::Upgrade(upgrade), deadline).await
+        self.request(Request::Upgrade(upgrade), deadline).await
     }
 
     /// Makes the guard stop supervising PostgreSQL for good, so that another program can manage it. If the guard started the
@@ -241,7 +241,7 @@ impl Client {
         if self.version() < 3 {
             return Err(Error::Refused("its release cannot leave PostgreSQL running".to_owned()));
         }
-        self.send(Command::Release, deadline).await.map(drop)
+        self.request(Request::Release, deadline).await.map(drop)
     }
 
     /// Sends a request and waits for the reply.
@@ -250,18 +250,14 @@ impl Client {
     /// See [`Error`]. After a timeout, or if the future is dropped, the guard may still carry out the
     /// request.
     pub async fn request(&self, request: Request, deadline: Instant) -> Result<Status, Error> {
-        self.send(Command::V1(request), deadline).await
-    }
-
-    async fn send(&self, request: Command, deadline: Instant) -> Result<Status, Error> {
         let (sender, receiver) = oneshot::channel();
         let sent = timeout_at(deadline, async {
             let mut writer = self.writer.lock().await;
             writer.1 += 1;
-            if matches!(request, Command::Upgrade(_)) {
+            if matches!(request, Request::Upgrade(_)) {
                 locked(&self.shared).upgrade = Some(writer.1);
             }
-            if matches!(request, Command::V1(Request::Start(_))) {
+            if matches!(request, Request::Start(_)) {
                 locked(&self.shared).start = Some(writer.1);
             }
             let Shared { kill_budget, margin, suspends, .. } = *locked(&self.shared);

@@ -1,13 +1,14 @@
 //! The check of the fuzz target `guard_message`.
 
-use crate::protocol::{AgentMessage, Command, GuardMessage};
+use crate::protocol::{AgentMessage, GuardMessage};
+use crate::wire::Request;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Parses the input as a line from the agent and as one from the guard. A known message survives encoding.
 pub fn message(bytes: &[u8]) {
     let request = serde_json::from_slice::<AgentMessage>(bytes).ok();
-    request.iter().filter(|message| !matches!(message.request, Command::Unknown(_))).for_each(round_trip);
+    request.iter().filter(|message| !matches!(message.request, Request::Unknown(_))).for_each(round_trip);
     serde_json::from_slice::<GuardMessage>(bytes).iter().for_each(round_trip);
 }
 

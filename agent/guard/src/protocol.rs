@@ -1,6 +1,6 @@
 //! Versioned messages between agent and guard. A running guard outlives an upgrade of its agent.
 //!
-//! Version 1 is [`wire`](crate::wire). Its peers ignore unknown fields, but close the socket on an unknown message. A later
+//! The peers of version 1 ignore unknown fields, but close the socket on an unknown message. A later
 //! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
 
 use crate::exec::Executable;
@@ -26,7 +26,7 @@ fn unversioned() -> u32 {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AgentMessage {
     pub id: u64,
-    pub request: Command,
+    pub request: Request,
     #[serde(default = "unversioned")]
     pub version: u32,
     /// The time from the kill deadline to the lease deadline, in microseconds. The agent sends it because the
@@ -36,30 +36,13 @@ pub(crate) struct AgentMessage {
     /// The watchdog's safety margin, which follows the configuration as well.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub margin: Option<Margin>,
-    /// Since version 4. At the kill deadline, the guard suspends PostgreSQL and waits briefly for [`Command::Suspend`].
+    /// Since version 4. At the kill deadline, the guard suspends PostgreSQL and waits briefly for [`Request::Suspend`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspends: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Command {
-    /// Since version 2. Like [`Request::Kill`], but succeeds once every process has received SIGKILL.
-    Fence,
-    /// Since version 3. The guard executes another program, which then answers.
-    Upgrade(Upgrade),
-    /// Since version 3. The guard stops supervising, and leaves PostgreSQL running.
-    Release,
-    /// Since version 4. PostgreSQL stays suspended from the kill deadline of `epoch` on, and is killed at `until`.
-    Suspend { epoch: u32, until: u64 },
-    #[serde(untagged)]
-    V1(Request),
-    #[serde(untagged)]
-    Unknown(serde_json::Value),
-}
-
 /// An executable that has been [seen to run](crate::client::check_executable) as a guard.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
     pub(crate) executable: Executable,
     /// The handover formats that it reads.
@@ -100,7 +83,21 @@ mod tests {
     fn requests_of_version_1_are_read_and_stay_readable_for_its_guards() {
         for line in include_str!("../tests/fixtures/v1-agent.jsonl").lines() {
             let message: AgentMessage = from_str(line).unwrap();
-            assert!(matches!(message, AgentMessage { request: Command::V1(_), version: 1, .. }), "{line}");
+            assert!(
+                matches!(
+                    message,
+                    AgentMessage {
+                        request: Request::Status
+                            | Request::Look
+                            | Request::Arm { .. }
+                            | Request::Start(_)
+                            | Request::Kill,
+                        version: 1,
+                        ..
+                    }
+                ),
+                "{line}"
+            );
             let sent =
                 to_string(&AgentMessage { version: VERSION, kill_budget: Some(1), ..message }).unwrap();
             assert_eq!(to_string(&from_str::<RequestLine>(&sent).unwrap()).unwrap(), line);
@@ -111,7 +108,7 @@ mod tests {
     fn requests_of_version_4_are_read_whole() {
         for line in include_str!("../tests/fixtures/v4-agent.jsonl").lines() {
             let message: AgentMessage = from_str(line).unwrap();
-            assert!(!matches!(message.request, Command::Unknown(_)), "{line}");
+            assert!(!matches!(message.request, Request::Unknown(_)), "{line}");
             assert_eq!(to_string(&message).unwrap(), line);
         }
     }

@@ -17,7 +17,7 @@ use crate::load::Load;
 use crate::log;
 use crate::priority::Priority;
 use crate::proc::Proc;
-use crate::protocol::{self, AgentMessage, GuardMessage, Response, Upgrade, VERSION};
+use crate::protocol::{AgentMessage, GuardMessage, Response, Upgrade, VERSION};
 use crate::silence::Silence;
 use crate::socket::ShortPath;
 use crate::tracer::Tracer;
@@ -613,18 +613,18 @@ impl Guard {
     }
 
     /// Carries out a request, and returns the reply unless that comes later.
-    fn handle(&mut self, id: u64, command: protocol::Command) -> Option<Response> {
-        use protocol::Command::{Fence, Release, Suspend, Unknown, Upgrade, V1};
-        let is_renewal = matches!(command, V1(Request::Arm { .. })) && self.state != State::Idle;
+    fn handle(&mut self, id: u64, command: Request) -> Option<Response> {
+        use Request::{Fence, Release, Suspend, Unknown, Upgrade};
+        let is_renewal = matches!(command, Request::Arm { .. }) && self.state != State::Idle;
         if !is_renewal {
             self.sessions.request_listing();
         }
         let left = match command {
-            V1(Request::Status) => Ok(None),
-            V1(Request::Look) => Ok(Some(self.any_left())),
-            V1(Request::Arm { epoch, until }) => self.arm(epoch, until).map(|()| None),
-            V1(Request::Start(start)) => self.start(&start).map(|()| None),
-            V1(Request::Kill) => match self.kill_on_demand() {
+            Request::Status => Ok(None),
+            Request::Look => Ok(Some(self.any_left())),
+            Request::Arm { epoch, until } => self.arm(epoch, until).map(|()| None),
+            Request::Start(start) => self.start(&start).map(|()| None),
+            Request::Kill => match self.kill_on_demand() {
                 Ok(false) => Err(STILL_EXITING.to_owned()),
                 other => other.map(|_| None),
             },

@@ -1,6 +1,7 @@
-//! Version 1 of the messages between agent and guard. The serialized form must not change, because a running
+//! The messages between agent and guard. The serialized form must not change, because a running
 //! guard outlives an agent upgrade.
 
+use crate::protocol::Upgrade;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -23,6 +24,22 @@ pub enum Request {
     Start(Start),
     /// Kill every PostgreSQL process now. Succeeds only once all have exited.
     Kill,
+    /// Since version 2. Like [`Request::Kill`], but succeeds once every process has received SIGKILL.
+    Fence,
+    /// Since version 3. The guard executes another program, which then answers.
+    Upgrade(Upgrade),
+    /// Since version 3. The guard stops supervising, and leaves PostgreSQL running.
+    Release,
+    /// Since version 4. PostgreSQL stays suspended from the kill deadline of `epoch` on, and is killed at `until`.
+    Suspend {
+        /// The epoch of the lease.
+        epoch: u32,
+        /// The end of the suspension, in microseconds of `CLOCK_BOOTTIME`.
+        until: u64,
+    },
+    /// A request of a later version.
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
 }
 
 /// The parameters for starting PostgreSQL.

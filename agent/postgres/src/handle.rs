@@ -4,7 +4,7 @@ use crate::config::{Binaries, Hba, Requested, Slots, Sockets};
 use crate::error::Error;
 use crate::process::Postmaster;
 use crate::process::silence::SenderWatch;
-use crate::settings::{DesiredConfig, Options, Settings, Setup};
+use crate::settings::{DesiredConfig, Settings};
 use crate::setup::LiveSetup;
 use crate::sql::Sessions;
 use crate::util::progress::{Progress, ProgressTracker, SharedProgress};
@@ -19,7 +19,6 @@ use tokio::time::{Instant, timeout_at};
 #[derive(Clone, Debug)]
 pub struct Postgres {
     pub(crate) setup: LiveSetup,
-    pub(crate) options: Arc<Options>,
     pub(crate) postmaster: Postmaster,
     pub(crate) sql: Sessions,
     pub(crate) binaries: Binaries,
@@ -40,16 +39,10 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Creates a handle with the default [`Options`].
-    pub fn new(settings: Settings) -> Postgres {
-        Postgres::with_options(settings, Options::default())
-    }
-
     /// Creates a handle. It neither starts nor changes the instance.
-    pub fn with_options(settings: Settings, options: Options) -> Postgres {
+    pub fn new(settings: Settings) -> Postgres {
         let settings = Arc::new(settings);
-        let options = Arc::new(options);
-        let setup = LiveSetup::new(Arc::clone(&settings), Arc::clone(&options));
+        let setup = LiveSetup::new(Arc::clone(&settings));
         let postmaster = Postmaster::new(Arc::clone(&settings));
         let sql = Sessions::new(setup.clone());
         let requested = Requested::new(settings.desired.clone());
@@ -59,7 +52,6 @@ impl Postgres {
             sockets: Sockets::new(setup.clone()),
             slots: Slots::new(setup.clone(), sql.clone()),
             setup,
-            options,
             postmaster,
             sql,
             requested,
@@ -77,19 +69,14 @@ impl Postgres {
         locked.map_err(|_| Error::TimedOut("wait for another check of the WAL"))
     }
 
-    /// A snapshot of the settings together with the options.
-    pub(crate) fn setup(&self) -> Setup {
+    /// A snapshot of the settings.
+    pub(crate) fn setup(&self) -> Arc<Settings> {
         self.setup.get()
     }
 
     /// A snapshot of the settings, including changes made by [`Postgres::update_settings`].
     pub fn current_settings(&self) -> Arc<Settings> {
-        self.setup().settings
-    }
-
-    /// The options that the handle was created with.
-    pub fn options(&self) -> &Options {
-        &self.options
+        self.setup()
     }
 
     /// The progress of the running operation; `None` unless a long one is running.

@@ -101,7 +101,7 @@ pub use server::pooled::OpenTransaction;
 pub use server::software::SoftwareReport;
 pub use server::status::{ServerStatus, Timestamp};
 pub use server::table_locks::TableLocks;
-pub use settings::{DesiredConfig, Options, Settings, SlotSettings, Upstream, User};
+pub use settings::{DesiredConfig, Settings, SlotSettings, Upstream, User};
 pub use sql::pinned::{INSPECTION_OPTIONS, superuser_options};
 pub use tokio::time::Instant;
 pub use util::bytes::Bytes;

@@ -1,7 +1,6 @@
 //! The settings of an instance.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ pub struct User {
 }
 
 /// The location and configuration of an instance.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// The member's name, which is its `application_name` as a standby.
     pub name: String,
@@ -71,6 +70,51 @@ pub struct Settings {
     pub restore_command: Option<String>,
     /// The server is started with the commit library, if it can load it.
     pub commit_library: bool,
+    /// The database that the agent and `pg_rewind` connect to first.
+    pub database: String,
+    /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
+    pub bootstrap_hba: Vec<String>,
+    /// The user's main configuration file, if it is outside the data directory. It need not exist yet. The user's
+    /// `pg_hba.conf` and `pg_ident.conf` are beside it.
+    pub external_conf: Option<PathBuf>,
+    /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
+    pub standby_slots: bool,
+    /// The copy of the commit library to use if the one in the run directory cannot be loaded. It need not exist.
+    pub packaged_library: Option<PathBuf>,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            name: String::new(),
+            scope: String::new(),
+            bin_dir: PathBuf::new(),
+            data_dir: PathBuf::new(),
+            run_dir: PathBuf::new(),
+            listen_addresses: String::new(),
+            port: 0,
+            superuser: User::default(),
+            peer: false,
+            replication: User::default(),
+            rewind: User::default(),
+            synchronous: false,
+            chosen: false,
+            ends_synchronous: false,
+            desired: DesiredConfig::default(),
+            custom_conf: None,
+            initdb: Vec::new(),
+            basebackup: Vec::new(),
+            stall: Duration::ZERO,
+            permanent_slots: BTreeSet::new(),
+            restore_command: None,
+            commit_library: false,
+            database: "postgres".to_owned(),
+            bootstrap_hba: Vec::new(),
+            external_conf: None,
+            standby_slots: false,
+            packaged_library: packaged_library(),
+        }
+    }
 }
 
 /// How a server uses replication slots. Start from [`Default`].
@@ -95,55 +139,11 @@ pub struct Upstream {
     pub port: u16,
 }
 
-/// Settings that have a default. Unlike [`Settings`], this type can gain fields without breaking its users.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The database that the agent and `pg_rewind` connect to first.
-    pub database: String,
-    /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
-    pub bootstrap_hba: Vec<String>,
-    /// The user's main configuration file, if it is outside the data directory. It need not exist yet. The user's
-    /// `pg_hba.conf` and `pg_ident.conf` are beside it.
-    pub external_conf: Option<PathBuf>,
-    /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
-    pub standby_slots: bool,
-    /// The copy of the commit library to use if the one in the run directory cannot be loaded. It need not exist.
-    pub packaged_library: Option<PathBuf>,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            database: "postgres".to_owned(),
-            bootstrap_hba: Vec::new(),
-            external_conf: None,
-            standby_slots: false,
-            packaged_library: packaged_library(),
-        }
-    }
-}
-
 /// The commit library under the installation prefix of the running program.
 fn packaged_library() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
     let prefix = program.parent()?.parent()?;
     Some(prefix.join(primacy_commit::PACKAGE_DIR).join(primacy_commit::FILE_NAME))
-}
-
-/// A snapshot of an instance's configuration: its [`Settings`], reached by dereferencing, and its
-/// [`Options`].
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Setup {
-    pub settings: Arc<Settings>,
-    pub options: Arc<Options>,
-}
-
-impl Deref for Setup {
-    type Target = Settings;
-
-    fn deref(&self) -> &Settings {
-        &self.settings
-    }
 }
 
 /// The part of PostgreSQL's configuration that the user can change while the server runs.

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::names::{IDENTITY, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
-use crate::settings::{Options, Settings, Setup};
+use crate::settings::Settings;
 use crate::util::shared::Shared;
 use crate::util::{files, layout};
 use serde_json::Value;
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 
 /// The settings that all parts of an instance read. They are replaced as a whole, so that a reader has a consistent snapshot.
 #[derive(Clone, Debug)]
-pub(crate) struct LiveSetup(Shared<Setup>);
+pub(crate) struct LiveSetup(Shared<Arc<Settings>>);
 
 impl LiveSetup {
-    pub(crate) fn new(settings: Arc<Settings>, options: Arc<Options>) -> LiveSetup {
-        LiveSetup(Shared::new(Setup { settings, options }))
+    pub(crate) fn new(settings: Arc<Settings>) -> LiveSetup {
+        LiveSetup(Shared::new(settings))
     }
 
-    pub(crate) fn get(&self) -> Setup {
+    pub(crate) fn get(&self) -> Arc<Settings> {
         self.0.lock().clone()
     }
 
     pub(crate) fn edit(&self, edit: impl FnOnce(&mut Settings)) {
-        edit(Arc::make_mut(&mut self.0.lock().settings));
+        edit(Arc::make_mut(&mut self.0.lock()));
     }
 }
 

@@ -6,9 +6,7 @@ use crate::host::clock::deadline;
 use crate::host::{majors, program_names};
 use anyhow::Context;
 use primacy_core::Span;
-use primacy_postgres::{
-    DesiredConfig, Error, Feature, Options, Postgres, User, programs, requires_sync_standbys,
-};
+use primacy_postgres::{DesiredConfig, Error, Feature, Postgres, User, programs, requires_sync_standbys};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,12 +16,7 @@ const CHECK_TIMEOUT: Span = Span::secs(20);
 
 /// Creates the adapter for the instance that `settings` describe.
 pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
-    let mut options = Options { standby_slots: true, ..Options::default() };
-    options.database.clone_from(&settings.postgres.database);
-    options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
-    let is_external = |path: &PathBuf| path.parent() != Some(settings.postgres.data_dir.as_path());
-    options.external_conf = settings.postgres.former_conf.clone().filter(is_external);
-    let postgres = Postgres::with_options(convert(settings, bin_dir(settings)?, run_dir), options);
+    let postgres = Postgres::new(convert(settings, bin_dir(settings)?, run_dir));
     configure_programs(&postgres, settings);
     Ok(postgres)
 }
@@ -127,6 +120,7 @@ fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_p
         User { name: login.username.clone(), password: login.password.clone(), connection }
     };
     let [superuser, replication, rewind] = postgres.logins().map(user);
+    let is_external = |path: &PathBuf| path.parent() != Some(postgres.data_dir.as_path());
     primacy_postgres::Settings {
         name: settings.name.to_string(),
         scope: settings.scope.clone(),
@@ -150,6 +144,11 @@ fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_p
         restore_command: postgres.restore_command.clone(),
         commit_library: postgres.commit_library,
         custom_conf: postgres.own_conf(),
+        database: postgres.database.clone(),
+        bootstrap_hba: postgres.bootstrap_hba.clone(),
+        external_conf: postgres.former_conf.clone().filter(is_external),
+        standby_slots: true,
+        ..primacy_postgres::Settings::default()
     }
 }
 

@@ -95,7 +95,7 @@ impl Postgres {
         }
         let base = settings.base_conf();
         let primary = !settings.is_standby()?;
-        let this = Postgres::with_options(settings, self.options().clone());
+        let this = Postgres::new(settings);
         this.requested.set_primary(primary);
         let settings = this.setup();
         let config = this.binaries.without_unknown(&this.requested.for_role()).await;

@@ -6,7 +6,7 @@
 
 use crate::error::Error;
 use crate::names::BASE_CONF;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::dirs::{entry_names, is_empty, rename_durably};
 use crate::util::files;
 use crate::util::parser::{Configuration, parameters_in};
@@ -244,10 +244,10 @@ fn find_in(root: &Path, data_dir: &Path) -> Vec<DebianCluster> {
     found
 }
 
-impl Setup {
+impl Settings {
     /// Ends a registration that had to wait for the server to stop.
     pub(crate) fn finish_unregistration(&self) {
-        let Some(main) = self.options.external_conf.as_ref().filter(|main| is_marked(main)) else { return };
+        let Some(main) = self.external_conf.as_ref().filter(|main| is_marked(main)) else { return };
         match files::remove(main).and_then(|()| files::sync_parent(main)) {
             Ok(()) => {
                 tracing::info!(path = %main.display(), "unregistered the data directory from Debian's tools")

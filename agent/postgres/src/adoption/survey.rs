@@ -4,7 +4,7 @@ use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, lsn_as_text};
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::sql::pinned::Purpose;
 use crate::util::password::secret_matches;
@@ -138,7 +138,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     pub(super) fn listeners(&self) -> Listeners {
         let data_dir = &self.data_dir;
         let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
@@ -163,7 +163,7 @@ impl Setup {
                 ("host", host),
                 ("port", listeners.port.clone()),
                 ("user", settings.superuser.name.clone()),
-                ("dbname", settings.options.database.clone()),
+                ("dbname", settings.database.clone()),
                 ("application_name", "primacy adopt".to_owned()),
                 ("options", settings.session_options(Purpose::Superuser)),
             ];

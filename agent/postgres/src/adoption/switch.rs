@@ -9,7 +9,7 @@ use crate::names::{ARCHIVE_SLOT, IDENTITY, MANAGED_SLOTS, SOURCES_CONF};
 use crate::process::postmaster::wait;
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SyncStandbys;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::sql::Sessions;
 use crate::util::files;
 use crate::util::quoting::{literal, quoted};
@@ -219,14 +219,14 @@ impl Postgres {
     }
 }
 
-fn running_socket(settings: &Setup) -> Option<PathBuf> {
+fn running_socket(settings: &Settings) -> Option<PathBuf> {
     let listeners = settings.listeners();
     let directory = listeners.socket_dir?.canonicalize().ok()?;
     Some(directory.join(format!(".s.PGSQL.{}", listeners.port))).filter(|socket| socket.exists())
 }
 
 /// The path at which the agent expects the server's socket.
-fn own_socket(settings: &Setup) -> PathBuf {
+fn own_socket(settings: &Settings) -> PathBuf {
     settings.run_dir.join(format!(".s.PGSQL.{}", settings.port))
 }
 

@@ -196,7 +196,7 @@ impl Hba {
     fn parse(&self, text: &[u8]) -> Rules {
         let Some(found) = file::parse_unmarked(text) else { return Rules::parse(text) };
         let wanted = self.requested.desired();
-        let mut bootstrap = to_lines(&self.setup.get().options.bootstrap_hba);
+        let mut bootstrap = to_lines(&self.setup.get().bootstrap_hba);
         let configured =
             [&wanted, wanted.primary.as_deref().unwrap_or(&wanted)].map(|role| to_lines(&role.pg_hba));
         if configured.contains(&found) {
@@ -220,7 +220,7 @@ impl Hba {
     fn replication_lines(&self) -> String {
         let mut databases = "replication".to_owned();
         if self.access.lock().admits_synchronization {
-            databases += &format!(",{}", identifier(&self.setup.get().options.database));
+            databases += &format!(",{}", identifier(&self.setup.get().database));
         }
         self.member_lines(&databases, &self.setup.get().replication)
     }
@@ -248,8 +248,8 @@ impl Hba {
     }
 
     fn rewind_lines(&self) -> String {
-        let options = self.setup.get().options;
-        let databases = BTreeSet::from([options.database.as_str(), "postgres", "template1"]);
+        let settings = self.setup.get();
+        let databases = BTreeSet::from([settings.database.as_str(), "postgres", "template1"]);
         let databases: Vec<_> = databases.into_iter().map(identifier).collect();
         self.member_lines(&databases.join(","), &self.setup.get().rewind)
     }

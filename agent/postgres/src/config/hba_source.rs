@@ -7,7 +7,7 @@ use crate::config::Hba;
 use crate::config::hba::{FileStamp, Settled};
 use crate::config::hba_file::{self as file, Line, Rules};
 use crate::error::Error;
-use crate::settings::{DesiredConfig, Setup};
+use crate::settings::{DesiredConfig, Settings};
 use crate::util::files;
 use crate::util::parser::parameters_in;
 use primacy_process::spawn_blocking;
@@ -179,10 +179,9 @@ impl Hba {
         let settings = self.setup.get();
         let own = self.setup.get().hba_path();
         let explicit = self.requested.for_role().parameters.get("hba_file").cloned();
-        let replaces_initial = explicit.is_some() || settings.options.bootstrap_hba.is_empty();
+        let replaces_initial = explicit.is_some() || settings.bootstrap_hba.is_empty();
         let named = explicit.filter(|name| !name.is_empty()).map(|name| settings.data_dir.join(name));
-        let named =
-            named.or_else(|| Some(settings.options.external_conf.as_ref()?.with_file_name("pg_hba.conf")));
+        let named = named.or_else(|| Some(settings.external_conf.as_ref()?.with_file_name("pg_hba.conf")));
         let linked = || {
             let recorded = comment(&rules.own, LINKED).map(PathBuf::from);
             own.canonicalize().ok().filter(|_| own.is_symlink()).or(recorded)
@@ -208,8 +207,8 @@ impl Hba {
 }
 
 /// The `pg_ident.conf` in `config_dir`, if the server would otherwise read one without mappings.
-pub(crate) fn ident_source(settings: &Setup, config: &DesiredConfig) -> Option<PathBuf> {
-    let path = settings.options.external_conf.as_ref()?.with_file_name("pg_ident.conf");
+pub(crate) fn ident_source(settings: &Settings, config: &DesiredConfig) -> Option<PathBuf> {
+    let path = settings.external_conf.as_ref()?.with_file_name("pg_ident.conf");
     let is_named = config.parameters.contains_key("ident_file")
         || parameters_in(&settings.base_conf()).contains_key("ident_file");
     let own = file::split(&files::read_bytes(&settings.ident_path()).ok()?);

@@ -14,7 +14,7 @@ use crate::names::{
     ACCEPTED, ACCEPTED_AT, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED,
     STANDBY_SIGNAL, UPGRADE_SUFFIX,
 };
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
 use crate::util::{files, layout};
 use primacy_process::spawn_blocking;
@@ -145,7 +145,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     fn install_copy(
         &self,
         id: u64,

@@ -11,7 +11,7 @@ use crate::datadir::transit::{finish_move, is_vacant, move_in, return_host_files
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{IDENTITY, INITDB_PASSWORD, QUARANTINE_SUFFIX, STAGING_MARKER, STAGING_SUFFIX};
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files::is_temporary;
 use crate::util::{files, layout};
@@ -131,11 +131,11 @@ fn with_checksums(mut options: Vec<String>, version: Version) -> Vec<String> {
     options
 }
 
-impl Setup {
+impl Settings {
     /// Writes the configured bootstrap lines, if any, to `pg_hba.conf` in a data directory that `initdb` has
     /// just created.
     pub(crate) fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
-        match self.options.bootstrap_hba.as_slice() {
+        match self.bootstrap_hba.as_slice() {
             [] => Ok(()),
             lines => files::replace(&dir.join("pg_hba.conf"), (lines.join("\n") + "\n").as_bytes()),
         }

@@ -9,7 +9,7 @@ use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{RECOVERED, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -72,7 +72,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Writes the marker with the current end of the WAL.
     pub(crate) async fn record_received_end(&self, deadline: Instant) -> Result<(), Error> {
         let received = crash_recovery_end(self, deadline).await?;
@@ -83,7 +83,7 @@ impl Setup {
 
 /// The position at which crash recovery will end. It stays on the newest timeline that `pg_control`
 /// names, even if WAL of a later timeline was received.
-async fn crash_recovery_end(settings: &Setup, deadline: Instant) -> Result<Position, Error> {
+async fn crash_recovery_end(settings: &Settings, deadline: Instant) -> Result<Position, Error> {
     let control = settings.control(deadline).await?;
     let timeline = control.redo.timeline.max(control.recovery_end.timeline);
     let lsn =

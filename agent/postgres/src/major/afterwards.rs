@@ -54,7 +54,7 @@ impl Postgres {
                 "the primary rejects clients until its synchronous standbys stream".to_owned(),
             ));
         }
-        let config = session_config(&self.setup(), &self.options.database, Libraries::Load);
+        let config = session_config(&self.setup(), &self.setup().database, Libraries::Load);
         Sessions::value_in(&config, "commit a transaction", COMMIT, Repeat::Harmless, deadline)
             .await
             .map(drop)
@@ -70,7 +70,7 @@ impl Postgres {
         old: Option<&QuarantinedDir>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let databases: Vec<String> = self.ask(&self.options.database, DATABASES, deadline).await?;
+        let databases: Vec<String> = self.ask(&self.setup().database, DATABASES, deadline).await?;
         for database in databases {
             let mut lasting = self.damaged_relations(&database, old, deadline).await?;
             for _ in 1..ROUNDS {

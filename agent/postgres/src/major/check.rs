@@ -6,7 +6,7 @@ use super::survey::Survey;
 use super::workspace::{MajorUpgrade, blocking, unlimited};
 use crate::datadir::external::{movable_dirs, tablespace_links};
 use crate::error::Error;
-use crate::settings::{Settings, Setup};
+use crate::settings::Settings;
 use crate::sql::pinned::Purpose;
 use crate::util::bytes::Bytes;
 use crate::util::child_process::Program;
@@ -185,7 +185,7 @@ impl MajorUpgrade {
 }
 
 /// The space for the files of an upgrade.
-fn needed_bytes(old: &Setup, survey: &Survey, is_primary: bool) -> Result<u64, Error> {
+fn needed_bytes(old: &Settings, survey: &Survey, is_primary: bool) -> Result<u64, Error> {
     let copied = copied_bytes(&old.data_dir, survey)?;
     let overhead = 2 * survey.number("wal_segment_size") + SCRATCH_BYTES;
     // Every member has the bundle and its new data directory. The primary also has the input and the result
@@ -196,7 +196,7 @@ fn needed_bytes(old: &Setup, survey: &Survey, is_primary: bool) -> Result<u64, E
 
 /// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can
 /// be quarantined.
-fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
+fn check_directories(old: &Settings, dir: &Path, bytes: u64) -> Result<(), Error> {
     let data_dir =
         old.data_dir.canonicalize().map_err(Error::io(format!("access {}", old.data_dir.display())))?;
     movable_dirs(&old.data_dir)?;

@@ -154,7 +154,7 @@ impl Postgres {
         if list.databases.is_empty() {
             return Ok(found);
         }
-        let names: BTreeMap<String, String> = self.ask(&self.options.database, DATABASES, deadline).await?;
+        let names: BTreeMap<String, String> = self.ask(&self.setup().database, DATABASES, deadline).await?;
         for (oid, files) in &list.databases {
             let Some(database) = names.get(oid) else { continue };
             let numbers: Vec<String> = files.iter().map(u32::to_string).collect();

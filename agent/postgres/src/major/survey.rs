@@ -345,7 +345,7 @@ impl Postgres {
     }
 
     async fn survey_databases(&self, deadline: Instant) -> Result<Survey, Error> {
-        let mut survey: Survey = self.ask(&self.options.database, CLUSTER, deadline).await?;
+        let mut survey: Survey = self.ask(&self.setup().database, CLUSTER, deadline).await?;
         for (database, accepts_connections) in survey.databases.clone() {
             if database.contains(char::REPLACEMENT_CHARACTER) {
                 return Err(Error::Unfit(format!(

@@ -4,7 +4,7 @@ use crate::datadir::external::{is_version_dir, tablespace_links};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::UPGRADE_SUFFIX;
-use crate::settings::{Settings, Setup};
+use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, entry_names};
 use crate::util::layout::side_path;
 use crate::version::Version;
@@ -50,7 +50,7 @@ impl MajorUpgrade {
 
     /// A handle to the new data directory.
     pub(super) fn new_instance(&self) -> Postgres {
-        Postgres::with_options(self.new_version(), self.postgres.options().clone())
+        Postgres::new(self.new_version())
     }
 
     /// The file that the primary writes, and that a standby must fetch from it.
@@ -66,7 +66,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     pub(super) fn upgrade_dir(&self) -> PathBuf {
         side_path(&self.data_dir, UPGRADE_SUFFIX)
     }

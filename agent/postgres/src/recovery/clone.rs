@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{STAGING_MARKER, STANDBY_SIGNAL};
 use crate::server::config::sources::slot_name;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::dirs::is_empty;
 use crate::util::files;
@@ -138,7 +138,7 @@ impl Postgres {
 /// The source's tablespace locations. Fails if one of them is not empty on this host, before the source
 /// starts a backup.
 async fn source_tablespaces(
-    settings: &Setup,
+    settings: &Settings,
     source: &Upstream,
     deadline: Instant,
 ) -> Result<Vec<PathBuf>, Error> {

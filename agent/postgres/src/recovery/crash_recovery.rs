@@ -4,7 +4,7 @@ use crate::datadir::control::ControlData;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{STANDBY_SIGNAL, SUSPENDED_SIGNAL};
-use crate::settings::{Setup, Upstream};
+use crate::settings::{Settings, Upstream};
 use crate::util::{files, permissions};
 use std::fs;
 use std::path::Path;
@@ -66,7 +66,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Whether [`Postgres::recover`] must precede a rewind to the source's `timeline`. In doubt, it must.
     ///
     /// Recovery repeats all replay since the last restartpoint and writes every changed page, only for `pg_rewind` to
@@ -93,7 +93,7 @@ impl Setup {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Whether a cleanly stopped standby has replayed all its WAL, beyond the divergence point, and has written all pages
     /// that were changed before the checkpoint from which `pg_rewind` starts.
     async fn has_replayed_diverged_wal(

@@ -7,7 +7,6 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, format_lsn, segment_name, segment_start_lsn};
 use crate::names::{REQUESTED_WAL, RESTORED_WAL};
-use crate::settings::Setup;
 use crate::settings::{Settings, Upstream};
 use std::fs;
 use tokio::time::Instant;
@@ -103,7 +102,7 @@ impl Postgres {
 
 /// Whether the source has the segment with this position. If it refuses SQL, the segment is requested by streaming.
 async fn source_has(
-    settings: &Setup,
+    settings: &Settings,
     source: &Upstream,
     at: Position,
     segment: u64,

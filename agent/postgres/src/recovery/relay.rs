@@ -9,7 +9,7 @@
 use crate::datadir::host_files::{CONFIGURATION, HostFiles, WAL_PREFIXES};
 use crate::error::Error;
 use crate::names::{REWIND_SOCKET_PORT, WORK_PARENT};
-use crate::settings::{Setup, Upstream};
+use crate::settings::{Settings, Upstream};
 use crate::util::child_process::Coprocess;
 use crate::util::quoting::{conninfo, literal};
 use crate::util::{files, layout};
@@ -60,7 +60,7 @@ pub(super) struct Relay {
     source: Coprocess,
 }
 
-impl Setup {
+impl Settings {
     /// Opens a relay to `source`, which `login` connects to; `None` if it has nothing to hide.
     pub(super) async fn relay(
         &self,

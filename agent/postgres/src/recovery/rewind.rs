@@ -20,7 +20,7 @@ use crate::lsn::{Position, parse_lsn};
 use crate::names::{FETCHED_WAL, IDENTITY, INNER_MANIFEST, RECOVERED, SPOOL_PENDING, STANDBY_SIGNAL};
 use crate::recovery::relay::Relay;
 use crate::replication::remote::SOURCE_STATE;
-use crate::settings::{Setup, Upstream};
+use crate::settings::{Settings, Upstream};
 use crate::util::dirs::remove_all;
 use crate::util::files;
 use crate::util::progress::{divergence_lsn, track_copy_progress};
@@ -229,7 +229,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Fails if the data directory can never be rewound.
     fn check_target(&self, control: &ControlData) -> Result<(), Error> {
         let not = |why: &str| Err(Error::Unrewindable(why.to_owned()));

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, format_lsn, parse_lsn, segment_name};
 use crate::names::{FETCHED_WAL, REWIND_WAL_SUFFIX};
-use crate::settings::{Setup, Upstream};
+use crate::settings::{Settings, Upstream};
 use crate::util::child_process::Program;
 use crate::util::dirs::{entry_names, remove_all, sibling_name};
 use crate::util::progress::ProgressTracker;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 /// Obtains segments for one rewind.
 struct Collector<'a> {
-    settings: &'a Setup,
+    settings: &'a Settings,
     source: &'a Upstream,
     /// The names in the source's `pg_wal`.
     on_source: BTreeSet<String>,
@@ -102,7 +102,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Puts the segments back that `pg_rewind` has deleted and recovery needs.
     pub(crate) async fn unstash_wal(&self, segment: u64) -> Result<(), Error> {
         let stash = self.wal_stash()?;
@@ -212,7 +212,7 @@ impl Collector<'_> {
     }
 }
 
-impl Setup {
+impl Settings {
     /// The directory that keeps segments while `pg_rewind` runs.
     pub(crate) fn wal_stash(&self) -> Result<PathBuf, Error> {
         sibling_name(&self.data_dir, REWIND_WAL_SUFFIX).map(|(parent, name)| parent.join(name))

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{HOST_SUFFIX, KEPT, SPOOL_SUFFIX};
 use crate::process::children::{field, state};
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::child_process::Program;
 use crate::util::dirs::{disk_usage, entry_names, is_empty, remove_all};
@@ -109,7 +109,7 @@ impl Output {
 impl Postgres {
     /// The connection string with which a restore command can copy `source`. It contains no password.
     pub fn restore_conninfo(&self, source: &Upstream) -> String {
-        let database = conninfo(&[("dbname", self.options.database.clone())]);
+        let database = conninfo(&[("dbname", self.setup().database.clone())]);
         format!("{} {database}", self.setup().script_conninfo(source))
     }
 
@@ -250,7 +250,7 @@ impl Postgres {
 }
 
 /// Reports the size of the data directory as progress, and returns when the command has stalled.
-async fn await_stall(settings: &Setup, tracker: &mut ProgressTracker, output: &Output, deadline: Instant) {
+async fn await_stall(settings: &Settings, tracker: &mut ProgressTracker, output: &Output, deadline: Instant) {
     let dir = &settings.data_dir;
     let mut traffic = BTreeMap::new();
     while tracker.check().is_ok() {

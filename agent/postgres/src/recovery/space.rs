@@ -6,7 +6,7 @@ use crate::datadir::transit::is_vacant;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::PASSFILE;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::dirs::{CancelOnDrop, Usage, usage_in};
 use crate::util::layout::is_mount_point;
@@ -137,7 +137,7 @@ impl Postgres {
 }
 
 fn survey(
-    settings: &Setup,
+    settings: &Settings,
     sizes: Option<BTreeMap<PathBuf, u64>>,
     is_cancelled: &impl Fn() -> bool,
 ) -> Result<SpaceSurvey, Error> {
@@ -183,7 +183,7 @@ fn survey(
 
 /// Measures the directories of a quarantined data directory, or of the one in place.
 fn parts(
-    settings: &Setup,
+    settings: &Settings,
     quarantined: Option<&QuarantinedDir>,
     is_cancelled: &impl Fn() -> bool,
 ) -> Result<Vec<Part>, Error> {

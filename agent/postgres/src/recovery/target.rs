@@ -14,7 +14,7 @@ use crate::process::log::CURRENT_LOGFILES;
 use crate::recovery::end_check::EndCheck;
 use crate::recovery::target_check;
 use crate::server::config::sources::Sources;
-use crate::settings::{Settings, Setup};
+use crate::settings::Settings;
 use crate::util::child_process::Program;
 use crate::util::files;
 use crate::util::parser::assignment;
@@ -232,14 +232,14 @@ impl Postgres {
 
     async fn disable_recovered_subscriptions(&self, deadline: Instant) -> Result<(), Error> {
         let isolated = Settings { port: PORT, ..Settings::clone(&self.setup()) };
-        for warning in isolated.disable_subscriptions(&self.options.database, deadline).await? {
+        for warning in isolated.disable_subscriptions(&self.setup().database, deadline).await? {
             tracing::warn!("{warning}");
         }
         Ok(())
     }
 }
 
-async fn create_placeholders(settings: &Setup, timelines: std::ops::Range<u32>) -> Result<(), Error> {
+async fn create_placeholders(settings: &Settings, timelines: std::ops::Range<u32>) -> Result<(), Error> {
     let names = timelines.map(|timeline| format!("{timeline:08X}.history")).collect();
     files::create_empty(settings.wal_dir(), names).await
 }

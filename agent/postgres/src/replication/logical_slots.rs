@@ -57,7 +57,7 @@ impl Postgres {
     /// # Errors
     /// If the replication role cannot log in on the primary, or another synchronization is running.
     pub async fn synchronize_slots(&self, deadline: Instant) -> Result<(), Error> {
-        let database = &self.options.database;
+        let database = &self.setup().database;
         self.call_in(database, "synchronize the failover slots", "pg_sync_replication_slots()", deadline)
             .await
     }

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
 use crate::server::roles::REWIND_FUNCTIONS;
-use crate::settings::{Setup, Upstream, User};
+use crate::settings::{Settings, Upstream, User};
 use crate::sql::pinned::Purpose;
 use crate::util::hostaddr;
 use crate::util::quoting::{conninfo, literal};
@@ -36,7 +36,7 @@ impl Postgres {
     }
 }
 
-impl Setup {
+impl Settings {
     /// Runs a query on another member. Returns a line for each row, with `|` between the fields.
     pub(crate) async fn query(
         &self,
@@ -101,7 +101,7 @@ impl Setup {
         let fallback = (superuser.name != self.rewind.name).then_some(&superuser);
         let mut logins = Vec::new();
         for user in [&self.rewind].into_iter().chain(fallback) {
-            for database in [self.options.database.as_str(), "postgres", "template1"] {
+            for database in [self.database.as_str(), "postgres", "template1"] {
                 let session = [("dbname", database.to_owned()), ("options", self.remote_options(user))];
                 let login = format!("{} {}", self.conninfo_of(user, &self.name, source), conninfo(&session));
                 if !logins.contains(&login) {
@@ -123,7 +123,7 @@ impl Setup {
         self.conninfo_of(&self.replication, &format!("{} {activity}", self.name), source) + TRANSFER
     }
 
-    /// Like [`Setup::transfer_conninfo`], for a user's script, which may expect a single host.
+    /// Like [`Settings::transfer_conninfo`], for a user's script, which may expect a single host.
     pub(crate) fn script_conninfo(&self, source: &Upstream) -> String {
         conninfo(&self.keywords(&self.replication, &format!("{} is copied", self.name), source)) + TRANSFER
     }

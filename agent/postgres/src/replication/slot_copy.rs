@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{format_lsn, segment_start_lsn};
 use crate::process::Postmaster;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::bytes::Bytes;
 use crate::util::dirs::{entry_names, remove_all};
@@ -190,7 +190,7 @@ impl Postgres {
 }
 
 async fn read_state(
-    settings: &Setup,
+    settings: &Settings,
     primary: &Upstream,
     name: &str,
     deadline: Instant,
@@ -200,7 +200,7 @@ async fn read_state(
 
 /// Fetches those of `wal_files` from `restart` on that this server no longer has or never had, and returns their names.
 async fn stage_wal(
-    settings: &Setup,
+    settings: &Settings,
     primary: &Upstream,
     restart: u64,
     wal_files: &str,

@@ -5,7 +5,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::format_lsn;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use std::io;
@@ -29,7 +29,7 @@ impl Postgres {
     }
 }
 
-async fn send_empty_feedback(settings: &Setup, slot: &str, lsn: u64) -> io::Result<()> {
+async fn send_empty_feedback(settings: &Settings, slot: &str, lsn: u64) -> io::Result<()> {
     let mut stream = UnixStream::connect(settings.socket()).await?;
     let mut request = BytesMut::new();
     let user = settings.superuser.name.as_str();

@@ -109,7 +109,7 @@ impl Slots {
     /// advances them, so they would retain WAL forever.
     pub(crate) async fn drop_leftovers(&self, deadline: Instant) -> Result<(), Error> {
         let mut managed = self.managed()?;
-        if managed.is_empty() || self.setup.get().options.standby_slots {
+        if managed.is_empty() || self.setup.get().standby_slots {
             return Ok(());
         }
         let mut existing = self.existing(deadline).await?;

@@ -109,7 +109,7 @@ impl Postgres {
             Ok(preload) => return Ok(preload),
             Err(error) => error,
         };
-        match &self.options.packaged_library {
+        match &self.setup().packaged_library {
             Some(copy) if copy.exists() => {
                 self.try_library(copy, deadline).await.map_err(|second| format!("{error}; {second}"))
             }

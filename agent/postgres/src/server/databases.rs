@@ -4,7 +4,7 @@
 use crate::handle::Postgres;
 use crate::names::KNOWN_DATABASES;
 use crate::process::Postmaster;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::sql::Sessions;
 use crate::util::files;
 use std::fs;
@@ -47,7 +47,7 @@ impl Postgres {
 
 /// Returns whether the query succeeded.
 async fn check_databases(
-    settings: &Setup,
+    settings: &Settings,
     postmaster: &Postmaster,
     sql: &Sessions,
     deadline: Instant,

@@ -8,7 +8,7 @@ use crate::lsn::{Position, segment_name, segment_start_lsn};
 use crate::names::STANDBY_SIGNAL;
 use crate::process::children::{Child, Kind};
 use crate::server::config::sync_standbys::SyncStandbys;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::files;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -85,7 +85,7 @@ impl Postgres {
 
 /// Scans a running server's WAL for its end. The scan is repeated if a checkpoint completes meanwhile,
 /// because that may remove the segment where the scan began.
-async fn live_wal_end(settings: &Setup, deadline: Instant) -> Result<(ControlData, Position), Error> {
+async fn live_wal_end(settings: &Settings, deadline: Instant) -> Result<(ControlData, Position), Error> {
     let mut control = live_control(settings, deadline).await?;
     loop {
         let end = settings.wal_end_from(control.redo, control.segment, deadline).await;
@@ -102,7 +102,7 @@ async fn live_wal_end(settings: &Setup, deadline: Instant) -> Result<(ControlDat
 
 /// Reads a running server's `pg_control`. It retries once, because a read that overlaps a write by the
 /// server fails the checksum.
-async fn live_control(settings: &Setup, deadline: Instant) -> Result<ControlData, Error> {
+async fn live_control(settings: &Settings, deadline: Instant) -> Result<ControlData, Error> {
     match settings.intact_control(deadline).await? {
         Ok(control) => Ok(control),
         Err(_) => settings.control(deadline).await,
@@ -110,7 +110,7 @@ async fn live_control(settings: &Setup, deadline: Instant) -> Result<ControlData
 }
 
 /// Syncs the segment in which the WAL ends, because a WAL receiver that crashed may not have flushed it.
-async fn sync_segment(settings: &Setup, end: Position, segment: u64) -> Result<(), Error> {
+async fn sync_segment(settings: &Settings, end: Position, segment: u64) -> Result<(), Error> {
     let path = settings.wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
     let failed = Error::io(format!("sync {}", path.display()));
     let synced = primacy_process::spawn_blocking(move || match File::open(path) {

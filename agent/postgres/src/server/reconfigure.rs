@@ -8,7 +8,7 @@ use crate::process::Postmaster;
 use crate::server::commit_library::LibraryState;
 use crate::server::config::defaults::STANDBY_DEFAULTS;
 use crate::settings::DesiredConfig;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::sql::session::{Libraries, Session, session_config};
 use crate::util::files;
 use crate::util::parser::parameters_in;
@@ -262,7 +262,7 @@ impl Postgres {
 
     /// Reloads the configuration, and fails if that makes the server reject new sessions.
     async fn reload_and_check(&self, deadline: Instant) -> Result<(), Error> {
-        let config = session_config(&self.setup(), &self.options.database, Libraries::Load);
+        let config = session_config(&self.setup(), &self.setup().database, Libraries::Load);
         let accepted = matches!(
             timeout_at(self.sql.brief_deadline(deadline), Session::connect(&config)).await,
             Ok(Ok(_))
@@ -294,7 +294,7 @@ impl Postgres {
     }
 }
 
-async fn remove_standby_defaults(settings: &Setup, postmaster: &Postmaster) -> Result<(), Error> {
+async fn remove_standby_defaults(settings: &Settings, postmaster: &Postmaster) -> Result<(), Error> {
     let remove = |text: &[u8]| String::from_utf8_lossy(text).replacen(STANDBY_DEFAULTS, "", 1).into_bytes();
     if files::update(settings.data_dir.join("postgresql.conf"), remove).await? {
         postmaster.reload()?;

@@ -4,7 +4,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::process::postmaster::step_deadline;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::sql::Sessions;
 use crate::util::password::secret_matches;
 use crate::util::quoting::{identifier, literal};
@@ -105,7 +105,12 @@ impl Postgres {
     }
 }
 
-async fn prepare_role(settings: &Setup, sql: &Sessions, role: &str, deadline: Instant) -> Result<(), Error> {
+async fn prepare_role(
+    settings: &Settings,
+    sql: &Sessions,
+    role: &str,
+    deadline: Instant,
+) -> Result<(), Error> {
     let query = format!(
         "SELECT rolcanlogin, rolreplication OR rolsuper, rolpassword FROM (SELECT) AS one \
          LEFT JOIN pg_catalog.pg_authid ON rolname = {}::name",

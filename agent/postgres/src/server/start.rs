@@ -11,7 +11,7 @@ use crate::process::children::state;
 use crate::process::log::CURRENT_LOGFILES;
 use crate::process::postmaster::wait;
 use crate::runner::Runner;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::util::dirs::remove_all;
 use crate::util::progress::{ProgressTracker, process_counters};
 use crate::util::quoting::quoted;
@@ -165,7 +165,7 @@ impl Postmaster {
 
 /// PostgreSQL cannot start as a standby after `pg_resetwal`, until it has run once without recovery. The agent leaves that
 /// to an operator: the data may be inconsistent, and its WAL position would outrank intact copies in an election.
-async fn refuse_minimal_wal(settings: &Setup, deadline: Instant) -> Result<(), Error> {
+async fn refuse_minimal_wal(settings: &Settings, deadline: Instant) -> Result<(), Error> {
     if !settings.control(deadline).await?.is_minimal {
         return Ok(());
     }
@@ -181,7 +181,7 @@ async fn refuse_minimal_wal(settings: &Setup, deadline: Instant) -> Result<(), E
 
 /// Removes the slot that PostgreSQL 19 keeps on a primary for subscriptions with `retain_dead_tuples`. On a standby nothing
 /// advances it, SQL cannot drop it, and `hot_standby_feedback` would make it block `VACUUM` on the new primary.
-async fn remove_conflict_slot(settings: &Setup, deadline: Instant) -> Result<(), Error> {
+async fn remove_conflict_slot(settings: &Settings, deadline: Instant) -> Result<(), Error> {
     let slot = settings.data_dir.join("pg_replslot/pg_conflict_detection");
     if !settings.has(Feature::ConflictSlot) || !files::exists(&slot)? {
         return Ok(());
@@ -193,7 +193,7 @@ async fn remove_conflict_slot(settings: &Setup, deadline: Instant) -> Result<(),
 
 /// Makes the next start of a standby read the archive, if it is a backup that cannot become consistent by itself.
 async fn open_archive_for_backup(
-    settings: &Setup,
+    settings: &Settings,
     history: &TimelineHistory,
     deadline: Instant,
 ) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn, parse_named_lsns};
 use crate::server::config::sync_standbys::SyncStandbys;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -148,7 +148,7 @@ impl Postgres {
 /// although unreplayed WAL may exist; nor is WAL from the archive reported. In those cases the files are
 /// scanned, which is safe because no stream is writing to them.
 async fn standby_wal_end(
-    settings: &Setup,
+    settings: &Settings,
     received: Option<u64>,
     replayed: u64,
     restores: bool,
@@ -164,7 +164,7 @@ async fn standby_wal_end(
 }
 
 async fn parse_status(
-    settings: &Setup,
+    settings: &Settings,
     row: [Option<&str>; 17],
     deadline: Instant,
 ) -> Result<ServerStatus, Error> {

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL, UrgentPoll};
 use crate::runner::Runner;
-use crate::settings::Setup;
+use crate::settings::Settings;
 use crate::settings::Upstream;
 use rustix::process::Signal;
 use std::convert::Infallible;
@@ -109,7 +109,7 @@ impl Postgres {
 
 /// Waits until `pg_control` shows a clean shutdown: the shutdown checkpoint is written, and no session is
 /// left. The file is decoded while the postmaster still frees its memory, and the next probe reuses the result.
-async fn wait_for_clean_shutdown(settings: &Setup) {
+async fn wait_for_clean_shutdown(settings: &Settings) {
     let read = || fs::read(settings.control_path()).ok();
     let mut last = read();
     let began = Instant::now();
@@ -127,7 +127,7 @@ async fn wait_for_clean_shutdown(settings: &Setup) {
     }
 }
 
-async fn is_shut_down(settings: &Setup) -> bool {
+async fn is_shut_down(settings: &Settings) -> bool {
     let output = settings.control(Instant::now() + GRACE).await;
     output.is_ok_and(|control| control.clean)
 }

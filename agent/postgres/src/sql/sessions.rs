@@ -137,7 +137,7 @@ fn row_of(what: &'static str, row: Option<Row>) -> Result<Row, Error> {
 
 impl Target for Sessions {
     fn configured_database(&self) -> String {
-        self.setup.get().options.database.clone()
+        self.setup.get().database.clone()
     }
 
     fn databases(&self) -> Vec<String> {

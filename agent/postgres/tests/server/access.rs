@@ -1,7 +1,7 @@
 //! Roles and `pg_hba.conf`.
 
 use crate::common::{Node, as_postgres, primary, runtime, soon, start_new_primary};
-use primacy_postgres::{DesiredConfig, Error, Feature, Options, Postgres};
+use primacy_postgres::{DesiredConfig, Error, Feature, Postgres};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -77,10 +77,9 @@ fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
             for dynamic in [&[][..], &["local all bob peer"]] {
                 fs::write(a.root.join("data/pg_hba.conf"), UNMARKED).unwrap();
                 let mut settings = a.postgres.current_settings().as_ref().clone();
-                let mut options = Options::default();
                 settings.desired = lines(&a, dynamic);
-                options.bootstrap_hba = vec!["local all ann peer".into()];
-                let upgraded = Postgres::with_options(settings, options);
+                settings.bootstrap_hba = vec!["local all ann peer".into()];
+                let upgraded = Postgres::new(settings);
                 upgraded.refresh_hba().await.unwrap();
                 for (dynamic, role) in [(dynamic, "ann"), (&["local all eve peer"], "eve")] {
                     while !upgraded.reconfigure(lines(&a, dynamic), soon()).await.unwrap() {}
@@ -177,13 +176,12 @@ fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
             let source = a.root.join("pg_hba.conf");
             fs::write(&source, "local all eve peer\n").unwrap();
             let mut settings = a.postgres.current_settings().as_ref().clone();
-            let mut options = Options::default();
             settings.desired.pg_hba.clear();
-            let earlier = Postgres::with_options(settings.clone(), options.clone());
+            let earlier = Postgres::new(settings.clone());
             deploy(&earlier, &own, "local all ann peer\n").await.unwrap();
 
-            options.external_conf = Some(a.root.join("postgresql.conf"));
-            let upgraded = Postgres::with_options(settings, options);
+            settings.external_conf = Some(a.root.join("postgresql.conf"));
+            let upgraded = Postgres::new(settings);
             let warning = upgraded.follow_hba(soon()).await.unwrap().unwrap();
             assert!(warning.contains("touch it and reload") && a.query(LOCAL) == "ann", "{warning}");
             // File times come from a coarse clock.
@@ -221,11 +219,10 @@ fn files_that_appear_in_config_dir_apply_at_the_next_start() {
         runtime().block_on(async {
             let mut a = primary("a").await;
             let mut settings = a.postgres.current_settings().as_ref().clone();
-            let mut options = Options::default();
             settings.desired.pg_hba.clear();
-            options.external_conf = Some(a.root.join("postgresql.conf"));
+            settings.external_conf = Some(a.root.join("postgresql.conf"));
             a.postgres.stop(&a.runner, soon()).await.unwrap();
-            a.postgres = Postgres::with_options(settings, options);
+            a.postgres = Postgres::new(settings);
             // `pg_createcluster` moves these files out of the data directory.
             for (name, text) in [
                 ("postgresql.conf", "work_mem = 7MB\n"),

@@ -2,7 +2,7 @@
 
 use crate::common::{BIN, Node, as_postgres, runtime, soon, start_new_primary};
 use primacy_commit::{FILE_NAME, LIBRARY};
-use primacy_postgres::{Instant, LibraryState, Options, Postgres, SyncStandbys};
+use primacy_postgres::{Instant, LibraryState, Postgres, SyncStandbys};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -331,8 +331,9 @@ fn an_unusable_file_prevents_no_start_and_asks_for_no_restart() {
         runtime().block_on(async {
             let mut a = Node::new("unusable");
             let copy = a.root.join(FILE_NAME);
-            let options = Options { packaged_library: Some(copy.clone()), ..Options::default() };
-            a.postgres = Postgres::with_options(a.postgres.current_settings().as_ref().clone(), options);
+            let mut settings = a.postgres.current_settings().as_ref().clone();
+            settings.packaged_library = Some(copy.clone());
+            a.postgres = Postgres::new(settings);
             // As on a full disk, the file cannot be written.
             fs::create_dir(a.root.join("run").join(FILE_NAME)).unwrap();
             let a = start_new_primary(a).await;

@@ -181,6 +181,7 @@ impl Node {
             initdb: ["--encoding=UTF8", "--no-sync"].iter().chain(initdb).map(ToString::to_string).collect(),
             basebackup: vec!["--max-rate=1000M".into(), "--verbose".into()],
             stall: primacy_postgres::STALL_TIMEOUT,
+            ..Settings::default()
         });
         Node { postgres, runner: DirectRunner { data_dir, child: Mutex::default() }, root, port }
     }

@@ -128,7 +128,7 @@ impl Accepted {
             port: PORT,
             ..Clone::clone(&*member.current_settings())
         };
-        Postgres::with_options(settings, member.options().clone())
+        Postgres::new(settings)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::names::PASSFILE;
-use crate::settings::{Settings, Setup, Upstream, User};
+use crate::settings::{Settings, Upstream, User};
 use crate::util::quoting::conninfo;
 use crate::util::{files, hostaddr};
 use std::os::unix::fs::MetadataExt as _;
@@ -12,10 +12,10 @@ use std::path::PathBuf;
 /// `connect_timeout`, and `wal_receiver_timeout` applies only once they stream.
 const DEAD_HOST: &str = "tcp_user_timeout=5000 keepalives_idle=5 keepalives_interval=1";
 
-impl Setup {
+impl Settings {
     /// A standby's connection string. Streaming ignores `dbname`; slot synchronization (PostgreSQL 17) requires it.
     pub(crate) fn conninfo(&self, source: &Upstream) -> String {
-        let database = conninfo(&[("dbname", self.options.database.clone())]);
+        let database = conninfo(&[("dbname", self.database.clone())]);
         format!("{} {database} {DEAD_HOST}", self.conninfo_of(&self.replication, &self.name, source))
     }
 }

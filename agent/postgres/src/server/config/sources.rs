@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::lsn::segment_name;
 use crate::names::SOURCES_CONF;
 use crate::process::restore_command::{below_limit, interruptible, keeping_local_wal};
-use crate::settings::{Setup, Upstream};
+use crate::settings::{Settings, Upstream};
 use crate::util::files;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
@@ -49,7 +49,7 @@ pub(crate) enum Sources<'a> {
     },
 }
 
-impl Setup {
+impl Settings {
     /// Writes the file. It takes effect at the next reload.
     pub(crate) async fn write_sources(&self, sources: &Sources<'_>) -> Result<(), Error> {
         if self.has_sources(sources)? {

@@ -66,7 +66,7 @@ impl Postgres {
     fn include_new_external_conf(&self) {
         let settings = self.setup();
         let directory = |path: &PathBuf| path.canonicalize().ok()?.parent().map(PathBuf::from);
-        let found = self.options.external_conf.as_ref().filter(|path| {
+        let found = settings.external_conf.as_ref().filter(|path| {
             directory(path).is_some_and(|directory| settings.data_dir.canonicalize().ok() != Some(directory))
         });
         if settings.custom_conf.is_none() && found.is_some() {
