@@ -2,8 +2,7 @@
 //!
 //! Each key is declared here, in a row of the form `Type.property(): key, key = default;`. The row yields a field, a method
 //! that returns the value or else the default, and an entry in the [table](super::known::all). `env` gives the keys environment
-//! variables, and `reload` overrides the reload class of the section. Keys `without fields` are read from the document;
-//! new keys go there, because a released struct cannot gain a field.
+//! variables, and `reload` overrides the reload class of the section. Keys `without fields` are read from the document.
 
 #![allow(
     missing_docs,
