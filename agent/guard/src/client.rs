@@ -3,11 +3,11 @@
 
 use crate::exec::Executable;
 use crate::proc::Proc;
-use crate::protocol::{AgentMessage, FORMATS_OPTION, GuardMessage, Response, Upgrade, VERSION};
+use crate::protocol::{AgentMessage, FORMATS_OPTION, GuardMessage, Response, VERSION};
 use crate::server::{LOG, Options, SOCKET};
 use crate::socket::ShortPath;
 use crate::watchdog::Margin;
-use crate::wire::{Notification, Request, Status};
+use crate::wire::{Notification, Request, Status, Upgrade};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -3,7 +3,6 @@
 //! The peers of version 1 ignore unknown fields, but close the socket on an unknown message. A later
 //! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
 
-use crate::exec::Executable;
 use crate::watchdog::Margin;
 use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
@@ -39,14 +38,6 @@ pub(crate) struct AgentMessage {
     /// Since version 4. At the kill deadline, the guard suspends PostgreSQL and waits briefly for [`Request::Suspend`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspends: bool,
-}
-
-/// An executable that has been [seen to run](crate::client::check_executable) as a guard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upgrade {
-    pub(crate) executable: Executable,
-    /// The handover formats that it reads.
-    pub(crate) formats: Vec<u32>,
 }
 
 /// A line from the guard.

@@ -1,7 +1,7 @@
 //! The messages between agent and guard. The serialized form must not change, because a running
 //! guard outlives an agent upgrade.
 
-use crate::protocol::Upgrade;
+use crate::exec::Executable;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -40,6 +40,14 @@ pub enum Request {
     /// A request of a later version.
     #[serde(untagged)]
     Unknown(serde_json::Value),
+}
+
+/// An executable that has been [seen to run](crate::client::check_executable) as a guard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub(crate) executable: Executable,
+    /// The handover formats that it reads.
+    pub(crate) formats: Vec<u32>,
 }
 
 /// The parameters for starting PostgreSQL.

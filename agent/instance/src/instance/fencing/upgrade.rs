@@ -4,7 +4,7 @@ use super::client::GuardClient;
 use anyhow::{bail, ensure};
 use primacy_guard::client::Error;
 use primacy_guard::exec::{Executable, FileId};
-use primacy_guard::protocol::Upgrade;
+use primacy_guard::wire::Upgrade;
 use std::time::Duration;
 use tokio::time::Instant;
 
