@@ -14,7 +14,7 @@ struct Rule {
     text: &'static str,
 }
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 10] = [
     Rule {
         members: 1..=MEMBERS_MAX,
         restrict: restrict::no_repairs,
@@ -45,6 +45,11 @@ const RULES: [Rule; 9] = [
         members: 4..=MEMBERS_MAX,
         restrict: restrict::accurate_probes,
         text: "a standby's probe fails only if the leader is unreachable; no response from etcd arrives after the request was repeated",
+    },
+    Rule {
+        members: 4..=MEMBERS_MAX,
+        restrict: restrict::probes_first,
+        text: "standbys probe the leader as soon as that is due, in the order of their names",
     },
     Rule {
         members: 4..=5,

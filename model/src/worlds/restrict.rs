@@ -2,6 +2,8 @@
 //! and must be named in the limits of a world that uses it.
 
 use crate::step::{Next, next};
+use primacy_core::inquiry::{Inquiry, Question};
+use primacy_core::{Input, Output};
 use primacy_sim::world::World;
 use primacy_sim::world::event::{Event, Fault, HostId};
 use primacy_sim::world::host::{Agent, Message};
@@ -63,6 +65,22 @@ pub(crate) fn late_false_alarms(world: &World, events: &mut Vec<Event>) {
     if world.local(*host) < node.unchanged_since() + node.config().suspect_after {
         accurate_probes(world, events);
     }
+}
+
+/// A timer that starts a probe of the leader fires before anything else, for the standbys in the order of their names.
+pub(crate) fn probes_first(world: &World, events: &mut Vec<Event>) {
+    if let Some(timer) = events.iter().find(|event| starts_probe(world, event)) {
+        *events = vec![timer.clone()];
+    }
+}
+
+fn starts_probe(world: &World, event: &Event) -> bool {
+    let Event::Wake(host) = event else { return false };
+    let Some(node) = world.hosts[usize::from(*host)].running() else { return false };
+    let outputs = node.clone().step(world.local(*host), Input::Wake);
+    outputs
+        .iter()
+        .any(|output| matches!(output, Output::Ask(Inquiry { question: Question::Liveness(..), .. })))
 }
 
 /// Timers and timeouts that are due together fire in one order, and store requests that are sent together arrive in one order.
