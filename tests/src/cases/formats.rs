@@ -11,7 +11,10 @@ use crate::system::{paths, released};
 pub(crate) const CASES: &[Case] = &[
     Case::quick("newer-format", newer_format),
     Case::quick("version-1-files", version_1_files),
-    Case::full("stored-files", stored_files),
+    Case::full("stored-files-0.1", |cluster| stored_files(cluster, released::OLDEST)),
+    Case::full("stored-files-0.2", |cluster| stored_files(cluster, released::V0_2)),
+    Case::full("stored-files-0.3", |cluster| stored_files(cluster, released::V0_3)),
+    Case::full("stored-files-0.4", |cluster| stored_files(cluster, released::BASELINE)),
     Case::full("older-member", older_member),
 ];
 
@@ -83,34 +86,34 @@ fn version_1_files(cluster: &Cluster) -> Result<()> {
     node.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'n2'", "0")
 }
 
-/// The tested agents start on the stopped cluster of each release, which has had a switchover.
-fn stored_files(cluster: &Cluster) -> Result<()> {
-    ensure!(crate::system::postgres::major()? <= 15, "the oldest agent needs --postgres 14 or 15");
+/// The tested agents start on the stopped cluster of a release, which has had a switchover.
+fn stored_files(cluster: &Cluster, release: released::Release) -> Result<()> {
+    let is_oldest = release.commit == released::OLDEST.commit;
+    ensure!(
+        !is_oldest || crate::system::postgres::major()? <= 15,
+        "the oldest agent needs --postgres 14 or 15"
+    );
     cluster.mode("quorum");
     let nodes = cluster.nodes::<2>();
     let [a, b] = &nodes;
-    for release in released::ALL {
-        println!("  {}", release.commit);
-        let agent = release.agent()?;
-        nodes.iter().try_for_each(|node| node.install_agent(&agent))?;
-        cluster.start::<2>()?;
-        cluster.wait_electable(&[b])?;
-        a.sql("CREATE TABLE t AS SELECT generate_series(1, 100) AS n")?;
-        cluster.switchover(a, b)?;
-        cluster.wait_healthy()?;
-        nodes.iter().try_for_each(Node::mark)?;
-        nodes.iter().try_for_each(Node::stop)?;
+    let agent = release.agent()?;
+    nodes.iter().try_for_each(|node| node.install_agent(&agent))?;
+    cluster.start::<2>()?;
+    cluster.wait_electable(&[b])?;
+    a.sql("CREATE TABLE t AS SELECT generate_series(1, 100) AS n")?;
+    cluster.switchover(a, b)?;
+    cluster.wait_healthy()?;
+    nodes.iter().try_for_each(Node::mark)?;
+    nodes.iter().try_for_each(Node::stop)?;
 
-        nodes.iter().try_for_each(Node::install_tested_agent)?;
-        nodes.iter().try_for_each(Node::start)?;
-        assert_eq!(cluster.wait_healthy()?, *b);
-        cluster.wait_electable(&[a])?;
-        cluster.switchover(b, a)?;
-        cluster.wait_healthy()?;
-        nodes.iter().try_for_each(|node| node.wait_sql("SELECT count(*) FROM t", "100"))?;
-        ensure!(nodes.iter().all(Node::is_marked), "a member was rewound or re-cloned");
-        cluster.wipe()?;
-    }
+    nodes.iter().try_for_each(Node::install_tested_agent)?;
+    nodes.iter().try_for_each(Node::start)?;
+    assert_eq!(cluster.wait_healthy()?, *b);
+    cluster.wait_electable(&[a])?;
+    cluster.switchover(b, a)?;
+    cluster.wait_healthy()?;
+    nodes.iter().try_for_each(|node| node.wait_sql("SELECT count(*) FROM t", "100"))?;
+    ensure!(nodes.iter().all(Node::is_marked), "a member was rewound or re-cloned");
     Ok(())
 }
 

@@ -158,7 +158,7 @@ pub fn prepare(cases: &[Case]) -> Result<()> {
             released::BASELINE.agent()?;
         } else if name == "archive-upgrade" {
             released::OLDEST.agent()?;
-        } else if name == "stored-files" {
+        } else if name.starts_with("stored-files") {
             for release in released::ALL {
                 release.agent()?;
             }

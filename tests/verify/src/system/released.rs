@@ -24,7 +24,7 @@ pub const BASELINE: Release = Release { commit: "dbeaa543", variable: "PRIMACY_L
 pub const OLDEST: Release = Release { commit: "0fccca2", variable: "PRIMACY_LAB_OLDEST" };
 
 /// Release 0.2.0.
-pub(crate) const V0_2: Release = Release { commit: "0cfd0059", variable: "PRIMACY_LAB_0_2" };
+pub const V0_2: Release = Release { commit: "0cfd0059", variable: "PRIMACY_LAB_0_2" };
 
 /// Release 0.3.0, the first with managed backups.
 pub const V0_3: Release = Release { commit: "ac16c85d", variable: "PRIMACY_LAB_0_3" };
