@@ -41,8 +41,6 @@ pub fn config(name: &str, file: &raw::File, document: &Value, errors: &mut Error
     core.retry_timeout = retry_timeout(&file.bootstrap.dcs);
     core.crash_failover = crash_failover(&file.bootstrap.dcs, file.primacy.early_failover);
     core.suspend_timeout = suspend_timeout(document, errors);
-    // The leader's keys expire after `ttl`, and only then are routes empty.
-    core.cut_off_timeout = Some(core.ttl + Span::secs(20));
     core
 }
 

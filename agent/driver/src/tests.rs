@@ -135,7 +135,7 @@ fn step(running: Pin<&mut (impl Future<Output = Exit> + ?Sized)>) -> Option<Exit
 }
 
 fn observation(instance: Instance) -> Observation {
-    Observation { instance, saved: Some(PersistentState::default()), full: false }
+    Observation { instance, saved: Some(PersistentState::default()) }
 }
 
 fn absent() -> OperationResult {

@@ -168,10 +168,7 @@ pub(crate) fn advance_leader_change(state: &mut State, out: &mut Outputs) {
     let Some(change) = state.requests.leader_change().cloned() else { return };
     if let Some(reply) = outcome(state, out.now, &change) {
         state.requests.end_leader_change();
-        if reply == Reply::Unknown
-            && change.accepted_loss.is_none()
-            && state.config().cut_off_timeout.is_some()
-        {
+        if reply == Reply::Unknown && change.accepted_loss.is_none() {
             state.cut_off.abandon(state.store.revision(&Key::Switchover));
         }
         return out.reply(change.request, reply);

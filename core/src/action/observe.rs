@@ -22,11 +22,11 @@ pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
     }
 }
 
-fn apply(state: &mut State, now: Time, mut observation: Observation) {
-    observation.full |= super::space::is_unfit(state, now);
-    // On a standby, `full` only makes the member ineligible.
+fn apply(state: &mut State, now: Time, observation: Observation) {
+    let lacks_space = super::space::is_unfit(state, now);
+    // A faulty standby counts as full, which only makes it ineligible.
     let is_faulty = state.host.address_verdict() == Verdict::Unreachable || state.host.storage_fails();
-    observation.full |= is_faulty && !state.lease.is_held();
+    let is_disk_full = lacks_space || (is_faulty && !state.lease.is_held());
     // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
     let is_remote =
         |data: &Data| state.store.is_standby_cluster() && lineage::is_known(state.local.persistent(), data);
@@ -36,7 +36,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
     }
     if observation.instance != Instance::Unknown {
         state.operations.note_state_known();
-        if !observation.full {
+        if !is_disk_full {
             state.health.reset_disk_full_backoff();
         }
     }
@@ -59,7 +59,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         state.health.note_healthy(now, state.settings.config());
     }
     remote_standbys::observe(state, &observation.instance);
-    state.local.observe(observation);
+    state.local.observe(observation, is_disk_full);
     comparison::observe(state);
     if state.local.is_stopped() {
         state.rollback.set_reverted(None);

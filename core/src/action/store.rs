@@ -77,7 +77,7 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
             if !state.role.is_candidate() && request.put.iter().any(withdraws) {
                 state.local.note_seal_withdrawn();
             }
-            if state.config().cut_off_timeout.is_some() {
+            if now >= cut_off::begins_at(state) {
                 state.cut_off.note_write(now, cut_off::lifetime(state));
             }
             apply_records(state, now, request.put, revision);

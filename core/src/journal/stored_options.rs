@@ -30,7 +30,7 @@ impl StoredSettings {
         config.bootstrap_from_backup = self.bootstrap_from_backup.unwrap_or(config.bootstrap_from_backup);
         config.retry_timeout = self.retry_timeout.or(config.retry_timeout);
         config.crash_failover = self.crash_failover.unwrap_or(config.crash_failover);
-        config.cut_off_timeout = self.cut_off_timeout.or(config.cut_off_timeout);
+        config.cut_off_timeout = self.cut_off_timeout.unwrap_or(config.cut_off_timeout);
         config.suspend_timeout = self.suspend_timeout.or(config.suspend_timeout);
     }
 }

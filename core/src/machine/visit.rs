@@ -27,6 +27,7 @@ pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     state.requests.visit(visitor);
     state.role.visit(visitor, config, useful);
     state.inquiries.visit(visitor);
+    state.cut_off.visit(visitor);
     state.remote_standbys.visit(visitor);
     state.comparison.visit(visitor, config.ttl);
     state.peers.visit(visitor, config.ttl);

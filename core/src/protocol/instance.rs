@@ -48,6 +48,9 @@ pub enum Instance {
         data: Data,
         /// The streaming standbys and their flush positions.
         followers: BTreeMap<Name, Lsn>,
+        /// The streaming standbys that are not among the `followers`, because they belong to another upstream or delay their replay.
+        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+        left_out: Vec<Name>,
         /// The latest checkpoint is on the current timeline. Until then `pg_control` names the previous
         /// timeline, which misleads `pg_rewind`.
         checkpointed: bool,
@@ -169,12 +172,9 @@ pub struct Observation {
     pub instance: Instance,
     /// The persistent state found in the data directory; `None` if it was not read.
     pub saved: Option<PersistentState>,
-    /// The WAL or data volume is full.
-    #[cfg_attr(feature = "serde", serde(default))]
-    pub full: bool,
 }
 
 impl Observation {
     /// The result of a failed probe.
-    pub const NOTHING: Observation = Observation { instance: Instance::Unknown, saved: None, full: false };
+    pub const NOTHING: Observation = Observation { instance: Instance::Unknown, saved: None };
 }

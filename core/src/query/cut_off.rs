@@ -22,15 +22,17 @@ pub(crate) fn lifetime(state: &State) -> Span {
     INTERVAL.times(2) + state.config().store_timeout
 }
 
+/// When the test writes and queries begin, unless a heartbeat arrives first.
+pub(crate) fn begins_at(state: &State) -> Time {
+    state.store.changed_at() + DELAY
+}
+
 /// When the next test write or query is due.
 pub(crate) fn next_round(state: &State) -> Option<Time> {
-    if state.config().cut_off_timeout.is_none()
-        || !state.config().failsafe
-        || state.store.is_standby_cluster()
-    {
+    if !state.config().failsafe || state.store.is_standby_cluster() {
         return None;
     }
-    Some(state.cut_off.next_round().max(state.store.changed_at() + DELAY))
+    Some(state.cut_off.next_round().max(begins_at(state)))
 }
 
 /// Whether this standby has an unexpired grant that the leader has requested. The one that a starting agent assumes has no position.
@@ -70,7 +72,6 @@ pub(crate) fn seeks_target(state: &State) -> bool {
 /// The standby to hand over to now. It must have the WAL that existed at the previous query, which rules out a stalled stream
 /// but not heavy writes. The shutdown sends it the rest.
 pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
-    let timeout = state.config().cut_off_timeout?;
     if !seeks_target(state) {
         return None;
     }
@@ -90,7 +91,7 @@ pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
     };
     let ranks = answers().filter_map(|(name, access)| {
         let flushed = *followers.get(name).filter(|flushed| **flushed >= end)?;
-        let is_due = access.is_requested || access.duration >= timeout;
+        let is_due = access.is_requested || access.duration >= config.cut_off_timeout;
         let rank = (access.is_requested, state.store.member(name)?.priority, is_due, flushed, Reverse(name));
         if access.may_lead && can_commit(name) { Some(rank) } else { None }
     });

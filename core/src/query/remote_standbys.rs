@@ -19,7 +19,7 @@ pub(crate) fn missing(state: &State) -> Vec<&Name> {
     let Some(home) = sites::own_home(state).filter(|home| home.mode().wants_remote()) else {
         return Vec::new();
     };
-    let (Instance::Primary { data, followers, .. }, Some(record)) =
+    let (Instance::Primary { data, followers, left_out, .. }, Some(record)) =
         (state.instance(), state.store.quorum_record())
     else {
         return Vec::new();
@@ -43,6 +43,7 @@ pub(crate) fn missing(state: &State) -> Vec<&Name> {
     named.retain(|(name, data_dir)| {
         counts(name)
             && !followers.contains_key(*name)
+            && !left_out.contains(name)
             && !state.store.was_recloned(name, **data_dir)
             && !has_diverged(name)
     });

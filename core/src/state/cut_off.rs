@@ -1,6 +1,8 @@
 //! The progress of a handover by a leader that cannot reach the store, on that leader and on its standbys.
 
 use crate::protocol::peer::{Release, StoreAccess};
+use crate::protocol::records::Key;
+use crate::protocol::visitor::StateVisitor;
 use crate::types::{Lsn, Name, Revision, Span, Time};
 use alloc::collections::BTreeMap;
 
@@ -106,5 +108,12 @@ impl CutOff {
         self.answers.clear();
         self.ends = [None; 2];
         self.stage = Stage::default();
+    }
+
+    /// The other fields stay empty in a model, where no heartbeat is missing for as long as a handover requires.
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        if let Some(request) = &mut self.abandoned {
+            visitor.revision(&Key::Switchover, request);
+        }
     }
 }

@@ -103,7 +103,7 @@ impl LocalInstance {
         self.reclone.filter(|(data_dir, _)| *data_dir == self.data_dir()).map(|(_, epoch)| epoch)
     }
 
-    pub(crate) fn observe(&mut self, Observation { instance, saved, full }: Observation) {
+    pub(crate) fn observe(&mut self, Observation { instance, saved }: Observation, is_disk_full: bool) {
         // An operation may have replaced the data directory even if its result was lost. For the same directory, the
         // state in memory is at least as new as the one on disk.
         if let Some(found) = saved.filter(|found| found.copy != self.data_dir()) {
@@ -111,7 +111,7 @@ impl LocalInstance {
                 PersistentState { highest: found.highest.max(self.persistent.highest), ..found };
         }
         if instance != Instance::Unknown {
-            self.disk_full = full;
+            self.disk_full = is_disk_full;
         }
         let half_rewound = self.persistent.rewinding && matches!(instance, Instance::Stopped { .. });
         self.instance = if half_rewound { Instance::Incomplete } else { instance };

@@ -125,8 +125,8 @@ pub struct Config {
     #[cfg_attr(feature = "serde", serde(default))]
     pub crash_failover: bool,
     /// A primary in failsafe mode hands over once its standbys have been able to write to the store for this long.
-    #[cfg_attr(feature = "serde", serde(default))]
-    pub cut_off_timeout: Option<Span>,
+    #[cfg_attr(feature = "serde", serde(default = "minute"))]
+    pub cut_off_timeout: Span,
     /// A primary whose lease ends is suspended for at most this long instead of killed, and resumes if the lease is renewed in the same
     /// epoch. A standby that has been cut off from the store gives a living leader time for that. The caller must perform
     /// [`Output::Suspend`](crate::Output::Suspend).
@@ -247,7 +247,7 @@ impl Config {
             bootstrap_from_backup: false,
             retry_timeout: None,
             crash_failover: false,
-            cut_off_timeout: None,
+            cut_off_timeout: Config::default_cut_off_timeout(ttl),
             suspend_timeout: None,
         }
     }
@@ -256,6 +256,11 @@ impl Config {
     /// can lose commits.
     pub fn default_health_age(&self) -> Span {
         Span::secs(if self.acks > 0 { 3 } else { 10 })
+    }
+
+    /// The default [`cut_off_timeout`](Config::cut_off_timeout). The leader's keys expire after `ttl`, and only then are routes empty.
+    pub fn default_cut_off_timeout(ttl: Span) -> Span {
+        ttl + Span::secs(20)
     }
 
     /// How long a committed heartbeat extends the lease, counted from when it was sent.

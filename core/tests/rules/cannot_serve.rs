@@ -31,14 +31,13 @@ struct Cut {
 
 impl Cut {
     fn new() -> Cut {
-        let change = |it: &mut Config| it.cut_off_timeout = Some(secs(25));
-        let a = failsafe_leader(0).with_config(change).answering_by_hand();
+        let a = failsafe_leader(0).answering_by_hand();
         let config = Config { failsafe: true, ..config("b") };
         let mut saved = persistent_state("b", &[]);
         (saved.lineage, saved.highest) = (a.durable.lineage.clone(), a.durable.highest);
         let mut b = Host::started(config, saved, a.store.clone(), in_recovery(at(2, 200)));
         b.settle();
-        Cut { a, b: b.with_config(change), accepts_writes: true, finishes_checkpoint: true, release: None }
+        Cut { a, b, accepts_writes: true, finishes_checkpoint: true, release: None }
     }
 
     /// Lets time pass. The leader's shutdown does not finish.

@@ -7,16 +7,16 @@ use primacy_core::policy::disk_space::Level;
 use primacy_core::store::{Member, Record};
 use primacy_core::{Command, Conditions, Event, Input, Span, Timer};
 
-/// Reports a probe of primary `a` with this disk state and these streaming standbys.
-fn probe(a: &mut Host, full: bool, followers: &[(&str, u64)]) {
-    a.full = full;
+/// Reports a probe of primary `a` with these streaming standbys.
+fn probe(a: &mut Host, followers: &[(&str, u64)]) {
     a.observe(writable(at(2, 200), followers));
 }
 
 #[test]
 fn full_primary_switches_over() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    probe(&mut a, true, &[("b", 200)]);
+    a.fill_disk();
+    probe(&mut a, &[("b", 200)]);
     assert_eq!(a.take_events(), [Event::DiskFull { to: "b".into() }]);
     assert_eq!(a.op(), Some(&Op::Stop), "a checkpoint would fail for lack of space");
 }
@@ -24,10 +24,11 @@ fn full_primary_switches_over() {
 #[test]
 fn full_primary_stays_without_successor() {
     let mut a = Host::primary_of(&[]);
-    probe(&mut a, true, &[]);
+    a.fill_disk();
+    probe(&mut a, &[]);
     assert_eq!(a.take_events(), []);
     assert_eq!((a.role(), a.op()), ("primary", None));
-    probe(&mut a, true, &[("b", 200)]);
+    probe(&mut a, &[("b", 200)]);
     assert_eq!(a.op(), Some(&Op::Stop), "as soon as a successor exists");
 }
 
@@ -36,17 +37,18 @@ fn full_primary_waits_for_a_stalled_standby() {
     let mut a = Host::primary_of(&[("b", 200)]);
     a.wake_for(Timer::Heartbeat);
     a.settle();
+    a.fill_disk();
     a.take_events();
-    probe(&mut a, true, &[("b", 199)]);
+    probe(&mut a, &[("b", 199)]);
     assert_eq!((a.take_events(), a.op()), (vec![], None), "the shutdown may fail before it sends the rest");
-    probe(&mut a, true, &[("b", 200)]);
+    probe(&mut a, &[("b", 200)]);
     assert_eq!(a.op(), Some(&Op::Stop));
 }
 
 #[test]
 fn full_member_publishes_priority_zero() {
     let mut b = Host::standby();
-    b.full = true;
+    b.fill_disk();
     let instance = b.postgres.clone();
     b.observe(instance.clone());
     let Record::Member(Member { priority, .. }) = b.take_write().txn().put[0].clone() else {
@@ -54,7 +56,7 @@ fn full_member_publishes_priority_zero() {
     };
     assert_eq!(priority, 0);
     assert_eq!(b.node.deadline(b.now).map(|(_, timer)| timer), None, "no election is pending");
-    b.full = false;
+    b.measure_space(Level::Ample);
     b.observe(instance);
     assert!(matches!(b.node.deadline(b.now), Some((_, Timer::Election))));
 }
@@ -62,7 +64,7 @@ fn full_member_publishes_priority_zero() {
 #[test]
 fn full_last_leader_is_still_elected() {
     let mut a = Host::last_leader(config("a"));
-    a.full = true;
+    a.fill_disk();
     a.settle();
     assert_eq!(a.role(), "primary", "it may have the only copy of some commits");
 }
@@ -70,7 +72,8 @@ fn full_last_leader_is_still_elected() {
 #[test]
 fn full_primary_stops_without_checkpoint() {
     let mut a = Host::primary_of(&[]);
-    probe(&mut a, true, &[]);
+    a.fill_disk();
+    probe(&mut a, &[]);
     a.command(Command::Shutdown);
     assert_eq!(
         a.op(),
@@ -107,7 +110,8 @@ fn lead_for(a: &mut Host, span: Span) {
 #[test]
 fn failed_handovers_back_off() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    probe(&mut a, true, &[("b", 200)]);
+    a.fill_disk();
+    probe(&mut a, &[("b", 200)]);
     let first = a.now;
     failed_handover(&mut a);
     lead_for(&mut a, secs(60));
@@ -120,11 +124,12 @@ fn failed_handovers_back_off() {
 #[test]
 fn free_space_resets_handover_backoff() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    probe(&mut a, true, &[("b", 200)]);
+    a.fill_disk();
+    probe(&mut a, &[("b", 200)]);
     failed_handover(&mut a);
-    a.full = false;
+    a.measure_space(Level::Ample);
     lead_for(&mut a, secs(1));
-    a.full = true;
+    a.fill_disk();
     lead_for(&mut a, secs(1));
     assert_eq!(a.take_events(), [Event::DiskFull { to: "b".into() }]);
 }
@@ -132,7 +137,7 @@ fn free_space_resets_handover_backoff() {
 #[test]
 fn manual_failover_can_promote_full_member() {
     let mut b = Host::standby();
-    b.full = true;
+    b.fill_disk();
     let instance = b.postgres.clone();
     b.observe(instance);
     b.settle();
@@ -155,12 +160,12 @@ fn a_primary_counts_as_full_only_after_a_delay_and_beside_ample_space() {
         measure(&mut a, Level::Low, ("b", standby));
         let due = a.now + Span::secs(3);
         while a.now <= due {
-            probe(&mut a, false, &[("b", 200)]);
+            probe(&mut a, &[("b", 200)]);
             assert_eq!(a.op(), None, "a sort may fill the volume briefly");
             a.wake_for(Timer::Heartbeat);
             a.settle();
         }
-        probe(&mut a, false, &[("b", 200)]);
+        probe(&mut a, &[("b", 200)]);
         assert_eq!(a.op(), expected);
     }
 }

@@ -3,12 +3,14 @@
 //! The harness queues the node's effects. A test completes, fails or drops each one explicitly, or calls
 //! `settle` to let all of them succeed.
 
+use primacy_core::Conditions;
 use primacy_core::Timer;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::{
     Data, Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
 use primacy_core::output::Reply;
+use primacy_core::policy::disk_space::Level;
 use primacy_core::quorum::{Quorum, SyncStandbys};
 use primacy_core::store::{
     EpochRecord, Heartbeat, Initialize, LeaseRecord, Member, QuorumRecord, Record, Request, Response, Txn,
@@ -84,7 +86,13 @@ pub(crate) fn in_recovery(position: Position) -> Instance {
 /// A writable PostgreSQL with these streaming standbys and their WAL positions.
 pub(crate) fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
     let followers = followers.iter().map(|(name, lsn)| ((*name).into(), Lsn(*lsn))).collect();
-    Instance::Primary { data: data(position), followers, checkpointed: true, acks: SyncStandbys::default() }
+    Instance::Primary {
+        data: data(position),
+        followers,
+        left_out: Vec::new(),
+        checkpointed: true,
+        acks: SyncStandbys::default(),
+    }
 }
 
 /// Live standbys with the ends of their WAL.
@@ -223,8 +231,6 @@ pub(crate) struct Host {
     pub store: View,
     /// The actual state of PostgreSQL.
     pub postgres: Instance,
-    /// Whether the data volume is full.
-    pub full: bool,
     /// The end of the crash recovery that operations report.
     pub recovered_to: Option<Lsn>,
     /// The persistent state as stored on disk, which can lag behind the node's copy.
@@ -247,7 +253,6 @@ impl Host {
     /// A host whose node has received no input yet.
     pub(crate) fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         Host {
-            full: false,
             recovered_to: None,
             peers: peers(&[("b", 200), ("c", 200)]),
             answers_inquiries: true,
@@ -610,8 +615,30 @@ impl Host {
     /// Sets the state of PostgreSQL and reports it to the node.
     pub(crate) fn observe(&mut self, instance: Instance) -> Vec<Output> {
         self.postgres = instance.clone();
-        let found = Observation { instance, saved: Some(self.durable.clone()), full: self.full };
+        let found = Observation { instance, saved: Some(self.durable.clone()) };
         self.input(Input::Instance(found))
+    }
+
+    /// Reports the free space of this member. The others have enough.
+    pub(crate) fn measure_space(&mut self, space: Level) {
+        let others =
+            ["a", "b", "c"].map(Name::from).into_iter().filter(|name| *name != self.node.config().me);
+        let others = others.map(|name| (name, Level::Ample)).collect();
+        self.input(Input::Conditions(Conditions { space, others, ..Conditions::default() }));
+    }
+
+    /// Lets the volume be full for so long that it counts at the next probe. A leader sends its heartbeats meanwhile.
+    pub(crate) fn fill_disk(&mut self) {
+        self.measure_space(Level::Exhausted);
+        self.observe(self.postgres.clone());
+        let is_leader = self.node.lease().is_some();
+        for _ in 0..4 {
+            self.advance(ms(751));
+            if is_leader {
+                self.input(Input::Wake);
+                self.settle();
+            }
+        }
     }
 
     /// Removes and returns the operation in flight.
@@ -659,11 +686,7 @@ impl Host {
     }
 
     fn report_result(&mut self, in_flight: &PendingOperation, failure: Option<Failure>) -> Vec<Output> {
-        let found = Observation {
-            instance: self.postgres.clone(),
-            saved: Some(self.durable.clone()),
-            full: self.full,
-        };
+        let found = Observation { instance: self.postgres.clone(), saved: Some(self.durable.clone()) };
         self.input(Input::Performed(
             in_flight.id,
             OperationResult { failure, found, recovered_to: self.recovered_to },
@@ -775,7 +798,13 @@ fn state_after(before: &Instance, operation: &Operation, store: &View) -> Instan
 
 /// A PostgreSQL that has just become writable and has no standbys yet.
 fn primary(data: Data) -> Instance {
-    Instance::Primary { data, followers: BTreeMap::new(), checkpointed: false, acks: SyncStandbys::default() }
+    Instance::Primary {
+        data,
+        followers: BTreeMap::new(),
+        left_out: Vec::new(),
+        checkpointed: false,
+        acks: SyncStandbys::default(),
+    }
 }
 
 fn with_sync_standbys(mut instance: Instance, expected: SyncStandbys) -> Instance {

@@ -410,7 +410,7 @@ fn unfenced_primary_is_killed_after_manual_failover() {
 fn paused_primary_ignores_hang_and_full_disk() {
     let mut a = Host::primary_with(primacy_core::Config { health_age: secs(3), ..config("a") });
     a.command(Command::Pause(true));
-    a.full = true;
+    a.fill_disk();
     a.observe(writable(at(2, 200), &[("b", 200)]));
     a.settle();
     a.advance(secs(60));

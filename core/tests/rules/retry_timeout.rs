@@ -1,6 +1,7 @@
 //! Failsafe mode with a long TTL: when it begins, and how `retry_timeout` ends it.
 
 use crate::host::*;
+use primacy_core::inquiry::Question;
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
 use primacy_core::{Config, Span, Time};
@@ -47,7 +48,9 @@ fn leader_becomes_a_standby_once_a_renewal_has_failed_for_the_timeout() {
     let mut a = in_failsafe(Some(secs(3)));
     let granted = a.now;
     a.refuse_inquiries();
-    let asks = |after| a.asked_at(granted + after).contains(&"b".to_owned());
+    let asks_b =
+        |question: &Question| matches!(question, Question::Grant { member, .. } if member.as_str() == "b");
+    let asks = |after| a.questions_at(granted + after).iter().any(asks_b);
     assert_eq!((asks(secs(3) - us(1)), asks(secs(3))), (false, true));
     run_without_store(&mut a, granted + secs(60));
     assert_eq!(a.now, granted + secs(6));

@@ -3,9 +3,11 @@
 use crate::host::*;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::{Failure, Instance, Op, PersistentState};
+use primacy_core::policy::disk_space::Level;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Key, Member, QuorumRecord, Record, WalSeal};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Output, Strict, Timer};
+use primacy_core::{Conditions, Input};
 
 /// The configuration of `a` with one synchronous standby.
 pub(crate) fn sync_config() -> Config {
@@ -436,7 +438,12 @@ fn async_quorum_write_ignores_member_records() {
 /// Member `b` with a full disk or priority 0, after it and `c` have sealed their WAL.
 fn unfit_candidate(change: impl Fn(Config) -> Config, full: bool) -> Host {
     let mut b = candidate("b", change);
-    b.full = full;
+    if full {
+        // The disk of a standby counts as full at once if that of the leader is filling.
+        b.write_watched([Record::Member(member("c", 1))]);
+        let others = [("a".into(), Level::Low), ("c".into(), Level::Ample)].into();
+        b.input(Input::Conditions(Conditions { space: Level::Low, others, ..Conditions::default() }));
+    }
     let close = b.take_operation();
     b.complete(&close);
     let write = b.take_write();

@@ -64,6 +64,17 @@ impl Monitor {
         self.execution = None;
     }
 
+    /// A backup of `host` has been taken. In the model, each `number` of a backup is a member without a host, which only receives WAL.
+    pub(crate) fn take_backup(&mut self, world: &World, host: HostId, number: usize) {
+        self.extend_wal(world);
+        let backup = MEMBERS - 1 - number;
+        if let Some(execution) = &mut self.execution
+            && backup >= world.hosts.len()
+        {
+            execution.copy_directory(host.into(), backup);
+        }
+    }
+
     /// An operator has replaced a data directory, possibly by one with the same ID.
     pub(crate) fn replace_directory(&mut self, host: HostId) {
         if let Some(execution) = &mut self.execution {

@@ -87,6 +87,13 @@ impl Execution {
         (self.seen[m].directory, self.seen[m].end) = (None, None);
     }
 
+    /// Replaces the data directory of `m` by a copy of that of `source`.
+    pub(super) fn copy_directory(&mut self, source: Member, m: Member) {
+        self.discard(m);
+        let wal = self.model.wal[source].clone();
+        self.step("receive", source, |model| model.receive(m, source, wal));
+    }
+
     fn update_directory(&mut self, world: &World, m: Member) {
         let (host, seen) = (&world.hosts[m], self.seen[m]);
         let data = projection::data(host);

@@ -28,7 +28,7 @@ impl Run {
         }
         self.configure_all(|config| {
             // A short timeout lets handovers coincide with other faults.
-            config.cut_off_timeout = Some(Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }));
+            config.cut_off_timeout = Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 });
             match seed / 8 % 4 {
                 2 => config.suspend_timeout = Some(Span::secs(3)),
                 3 => config.suspend_timeout = None,

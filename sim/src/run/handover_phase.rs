@@ -48,8 +48,7 @@ impl Run {
         let standbys = node.view().members.values().filter(|it| it.name != config.me && it.may_acknowledge());
         let can_commit = !node.view().is_strict(config) || config.acks == 0 || standbys.count() > config.acks;
         let is_replaceable = (can_commit && world.has_certain_successor(leader)).then_some(true);
-        let (here, timeout, kind) =
-            (Site::Host(leader), config.cut_off_timeout.unwrap_or_default().0, rng.between(0, 3));
+        let (here, timeout, kind) = (Site::Host(leader), config.cut_off_timeout.0, rng.between(0, 3));
         let must_end = if config.failsafe && rng.permille(600) {
             let [cut, heal] =
                 [Fault::Cut(here, Site::Store), Fault::Heal(here, Site::Store)].map(Step::Fault);

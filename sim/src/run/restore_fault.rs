@@ -1,6 +1,6 @@
 //! Applies the replacements of data directories that [`Restores`](super::restores::Restores) chooses.
 
-use super::restores::Replacement;
+use super::restores::{Due, Replacement};
 use super::state::Run;
 use crate::invariants::Violation;
 use crate::plan::name;
@@ -9,8 +9,14 @@ use crate::world::event::{Event, Fault, HostId};
 impl Run {
     /// Takes a backup or restores one, if that is due.
     pub(super) fn apply_restore(&mut self) {
-        let due = self.restores.as_mut().and_then(|restores| restores.advance(&self.world));
-        let Some(Replacement { host, data, saved, loses_data }) = due else { return };
+        match self.restores.as_mut().and_then(|restores| restores.advance(&self.world)) {
+            Some(Due::Backup { host, number }) => self.conformance.take_backup(&self.world, host, number),
+            Some(Due::Restore(replacement)) => self.restore(replacement),
+            None => {}
+        }
+    }
+
+    fn restore(&mut self, Replacement { host, data, saved, loses_data }: Replacement) {
         self.step(&Event::Fault(Fault::HostDies(host)));
         self.excuse_reclones(host);
         self.lose_writes(host, |world| {

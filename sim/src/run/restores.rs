@@ -31,10 +31,22 @@ pub(super) struct Restores {
     rng: Rng,
     next_at: u64,
     backups: Vec<(Data, PersistentState)>,
+    /// The number of backups that have been taken.
+    taken: usize,
     /// For each host, the IDs that its data directories have had, up to the last replacement.
     former_ids: [BTreeSet<DataDirId>; HOSTS as usize],
     /// For each host, whether it has a restored data directory that no leader has listed yet.
     unlisted: [bool; HOSTS as usize],
+}
+
+/// What [`Restores::advance`] has found due.
+pub(super) enum Due {
+    /// A backup of `host` has been taken. It replaces the one with the same `number`, which is below [`BACKUPS_MAX`].
+    Backup {
+        host: HostId,
+        number: usize,
+    },
+    Restore(Replacement),
 }
 
 /// A backup or copy that replaces the data directory of a host.
@@ -57,13 +69,14 @@ impl Restores {
             rng: Rng::new(seed.rotate_left(24)),
             next_at: 0,
             backups: Vec::new(),
+            taken: 0,
             former_ids: Default::default(),
             unlisted: Default::default(),
         })
     }
 
     /// Takes a backup, or chooses one to restore, if that is due. The caller must apply the result.
-    pub(super) fn advance(&mut self, world: &World) -> Option<Replacement> {
+    pub(super) fn advance(&mut self, world: &World) -> Option<Due> {
         if world.now < self.next_at || world.setup.outside {
             return None;
         }
@@ -75,12 +88,14 @@ impl Restores {
         let own =
             machine.postgres.data.as_ref().filter(|own| machine.awake() && !own.torn && !own.damaged)?;
         if self.rng.permille(600) {
-            if machine.postgres.process != Process::Down && machine.saved.copy != DataDirId(0) {
-                self.backups
-                    .insert(0, (Data { clean: false, signal: true, ..own.clone() }, machine.saved.clone()));
-                self.backups.truncate(BACKUPS_MAX);
+            if machine.postgres.process == Process::Down || machine.saved.copy == DataDirId(0) {
+                return None;
             }
-            return None;
+            self.backups
+                .insert(0, (Data { clean: false, signal: true, ..own.clone() }, machine.saved.clone()));
+            self.backups.truncate(BACKUPS_MAX);
+            self.taken += 1;
+            return Some(Due::Backup { host, number: self.taken % BACKUPS_MAX });
         }
         let leads = lease.holder == *name || quorum_record.leader == *name;
         let loses_data = leads || !leader_data(world).is_some_and(|leader| contains(leader, own));
@@ -90,7 +105,7 @@ impl Restores {
         let published = world.store.view.members.get(name).map(|member| member.copy);
         let used = Some(machine.saved.copy).filter(|_| !self.unlisted[usize::from(host)]);
         self.former_ids[usize::from(host)].extend(published.into_iter().chain(used));
-        Some(Replacement { host, data, saved, loses_data })
+        Some(Due::Restore(Replacement { host, data, saved, loses_data }))
     }
 
     /// Records that the data directory of `host` has been replaced.

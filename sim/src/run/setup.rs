@@ -47,7 +47,6 @@ fn config(settings: &PlanSettings, host: HostId) -> Config {
     let me = Name::from(name(host).to_string().as_str());
     let mut config = Config::new(me, Span::millis(settings.ttl_ms));
     config.crash_failover = true;
-    config.cut_off_timeout = Some(config.ttl + Span::secs(20));
     config.suspend_timeout = Some(Span::secs(30));
     let replication = Change::Replication { standbys: settings.acks, fixed: settings.chosen };
     for setting in [Change::Ttl(settings.ttl_ms), replication, Change::Failsafe(settings.failsafe)] {

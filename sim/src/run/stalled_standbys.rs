@@ -22,7 +22,12 @@ impl Run {
         let quorum = &world.store.view.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
         let mut standbys: Vec<HostId> = (0..self.hosts()).filter(|host| *host != leader).collect();
         let wants_remote = world.setup.cross_site().is_some_and(|mode| mode.wants_remote());
-        let successor = standbys.iter().copied().find(|host| world.setup.shares_site(leader, *host));
+        // A member that is configured for asynchronous mode would lead without any synchronous standby.
+        let is_synchronous = |host: HostId| world.config_file(host).acks > 0;
+        let successor = standbys
+            .iter()
+            .copied()
+            .find(|host| world.setup.shares_site(leader, *host) && is_synchronous(*host));
         let rng = &mut self.inquiries.as_mut()?.rng;
         let mut stalled = (Stalled::All, 20 * SECOND);
         let mut switchover = None;

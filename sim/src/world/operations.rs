@@ -440,7 +440,7 @@ impl World {
         if machine.postgres.hangs() {
             return Observation::NOTHING;
         }
-        Observation { instance: self.probed(host), saved: Some(machine.saved.clone()), full: false }
+        Observation { instance: self.probed(host), saved: Some(machine.saved.clone()) }
     }
 
     pub(crate) fn instance(&self, host: HostId) -> Instance {
@@ -482,19 +482,26 @@ impl World {
 
     fn primary(&self, host: HostId, data: &Data, observed: instance::Data) -> Instance {
         let epoch = data.timeline().map_or(Epoch(0), |timeline| timeline.epoch);
-        let mut followers = BTreeMap::new();
+        let mut connected = BTreeMap::new();
         for other in 0..self.hosts.len() as HostId {
             if self.streams(other) == Some(host)
                 && let Some(data) = &self.hosts[usize::from(other)].postgres.data
             {
-                followers.insert(self.setup.name(other).clone(), data.end);
+                connected.insert(self.setup.name(other).clone(), data.end);
             }
         }
-        let followers = self.reported_followers(host, followers);
+        let followers = self.reported_followers(host, connected.clone());
+        let left_out = connected.into_keys().filter(|name| !followers.contains_key(name)).collect();
         let position = Position { epoch, lsn: observed.position.lsn };
         let checkpointed = data.checkpoint == epoch;
         let acks = self.hosts[usize::from(host)].postgres.acks.clone();
-        Instance::Primary { data: instance::Data { position, ..observed }, followers, checkpointed, acks }
+        Instance::Primary {
+            data: instance::Data { position, ..observed },
+            followers,
+            left_out,
+            checkpointed,
+            acks,
+        }
     }
 
     /// Probes the instance, unless an operation is running. The probe also kills sessions that outlived their

@@ -276,7 +276,13 @@ async fn observe(node: &Node) -> Instance {
     let followers =
         probe.followers.into_iter().map(|(name, lsn)| (name.as_str().into(), primacy_core::Lsn(lsn)));
     let checkpointed = probe.checkpoint == probe.position.timeline;
-    Instance::Primary { data, followers: followers.collect(), checkpointed, acks: Default::default() }
+    Instance::Primary {
+        data,
+        followers: followers.collect(),
+        left_out: Vec::new(),
+        checkpointed,
+        acks: Default::default(),
+    }
 }
 
 /// Runs a scenario on both sides. After each step, the real instances must reach the simulated state and stay

@@ -282,6 +282,7 @@ mod tests {
         let instance = Instance::Primary {
             data,
             followers: Default::default(),
+            left_out: Vec::new(),
             checkpointed: true,
             acks: Default::default(),
         };

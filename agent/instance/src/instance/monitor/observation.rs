@@ -96,6 +96,7 @@ mod tests {
                 &primacy_postgres::TimelineHistory::new(),
             ),
             followers: names.iter().map(|name| (Name::from(*name), Lsn(lsn))).collect(),
+            left_out: Vec::new(),
             checkpointed: true,
             acks: SyncStandbys::default(),
         };

@@ -250,7 +250,7 @@ impl Monitor {
         }
         self.last_is_outdated.set(false);
         self.space.report();
-        Observation { instance, saved: state.ok(), full: false }
+        Observation { instance, saved: state.ok() }
     }
 
     /// The process ID of the postmaster. It is read from the data directory only once for each start.
@@ -364,8 +364,9 @@ impl Monitor {
         let acks = self.sync_standbys(probe.acks.as_ref());
         let mut connected = followers.collect();
         self.lost_sites.filter(&self.ctx, &mut connected, &acks, data.position.lsn);
-        let followers = cascade::followers(&self.ctx, connected, acks.needed > 0);
-        Instance::Primary { data, followers, checkpointed, acks }
+        let followers = cascade::followers(&self.ctx, connected.clone(), acks.needed > 0);
+        let left_out = connected.into_keys().filter(|name| !followers.contains_key(name)).collect();
+        Instance::Primary { data, followers, left_out, checkpointed, acks }
     }
 
     /// The synchronous standbys, if the agent has set them. Outside synchronous mode, a `synchronous_standby_names` that
@@ -416,7 +417,7 @@ impl Monitor {
         let acks = self.sync_standbys(observed.acks.as_ref());
         let checkpointed = observed.checkpoint == observed.position.timeline;
         let followers = if observed.has_senders { self.assumed_followers(&acks) } else { BTreeMap::new() };
-        Ok((Instance::Primary { data, followers, checkpointed, acks }, details))
+        Ok((Instance::Primary { data, followers, left_out: Vec::new(), checkpointed, acks }, details))
     }
 
     /// The standbys of a primary that cannot be queried or reached. They are assumed to stay connected, so that commits keep
