@@ -1,6 +1,6 @@
 //! Selects the code that drives the nodes in a run.
 
-use crate::plan::{self, DEFAULT_SEEDS, MemberSettings, Plan};
+use crate::plan::{self, DEFAULT_SEEDS, Members, Plan};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::run::{Outcome, Run};
@@ -67,9 +67,9 @@ impl Engine {
 
     fn new_run(self, seed: u64, plan: &Plan, with_trace: bool) -> Run {
         if DEFAULT_SEEDS.contains(&seed) {
-            let mut members = MemberSettings::defaults(plan.settings.hosts());
-            for (host, member) in (0..).zip(&mut members).filter(|_| self == Engine::World) {
-                member.config.me = plan::member_name(seed, &plan.settings, host, &member.config.me);
+            let mut members = Members::defaults(plan.settings.hosts());
+            if self == Engine::World {
+                members.layout = plan::layout(seed, &plan.settings);
             }
             return Run::routine(seed, plan, &members, self == Engine::Driver, with_trace);
         }

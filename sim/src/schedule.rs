@@ -378,6 +378,7 @@ mod tests {
     use crate::plan;
     use crate::world::StepOutput;
     use crate::world::enumerate::Bounds;
+    use crate::world::layout::Layout;
     use crate::world::{Setup, World};
     use primacy_core::{Config, Span};
     use std::sync::Arc;
@@ -391,7 +392,13 @@ mod tests {
         };
         let mut schedule = Schedule::new(seed, settings, 1);
         let configs = vec![Arc::new(Config::new("a".into(), Span::secs(5)))];
-        let setup = Setup { configs, instant: false, outside: false, bounds: Bounds::default() };
+        let setup = Setup {
+            configs,
+            layout: Layout::FLAT,
+            instant: false,
+            outside: false,
+            bounds: Bounds::default(),
+        };
         let mut world = World::new(Arc::new(setup));
         for id in 0..2 {
             world.now += 1_000;

@@ -2,7 +2,7 @@
 
 use crate::cluster;
 use crate::engine::Engine;
-use crate::plan::{self, MemberSettings, Plan, name};
+use crate::plan::{self, Members, Plan, name};
 use crate::recording::Recording;
 use crate::run::{self, Outcome, Run};
 use crate::{picture, report, shrink};
@@ -14,7 +14,7 @@ pub struct Subject {
     /// The engine that runs the nodes.
     pub engine: Engine,
     length_ms: u64,
-    members: Option<Vec<MemberSettings>>,
+    members: Option<Members>,
     /// The options that select the user's cluster, with a leading space.
     pub arguments: String,
     /// The lines that introduce that cluster in a report.
@@ -44,7 +44,7 @@ impl Subject {
         let notes: String = cluster.notes.iter().map(|note| format!("note      {note}\n")).collect();
         let paths: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
         Ok(Subject {
-            members: Some(MemberSettings::of(&cluster)),
+            members: Some(Members::of(&cluster)),
             arguments: format!(" --cluster {}", shlex::try_join(paths.iter().map(|path| &**path))?),
             heading: format!("members   {}\n{notes}", names.join(", ")),
             ..drawn

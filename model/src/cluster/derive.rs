@@ -15,6 +15,7 @@ pub(crate) fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
         checks_liveness: settings::liveness_obstacle(cluster).is_none(),
         hosts: cluster.members.len(),
         members: settings::configs(cluster).leak(),
+        layout: cluster.layout(),
         bootstraps: Some(cluster.primary as HostId),
         prepare: settled,
         bounds: || with_outages(1),

@@ -12,8 +12,8 @@ pub(super) fn configs(cluster: &Cluster) -> Vec<Config> {
 }
 
 fn config(cluster: &Cluster, host: HostId, member: &Member) -> Config {
-    let (real, model) =
-        (&member.config, ticks(cluster.name_in_world(member, &name(host).to_string()).as_str()));
+    let real = &member.config;
+    let model = ticks(&name(host).to_string());
     let (ttl, suspect_after) = match has_early_failover(real) {
         // With this lease, the first failsafe grant is shorter than the others. It would make larger clusters too slow to check.
         true if real.failsafe && cluster.members.len() <= 3 => (Span(8), Span(3)),

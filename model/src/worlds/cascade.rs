@@ -4,13 +4,16 @@ use super::spec::{Goal, NAMES};
 use primacy_core::Config;
 use primacy_sim::world::World;
 use primacy_sim::world::enumerate::{ANY, Bounds};
+use primacy_sim::world::layout::Layout;
 use primacy_sim::world::postgres::Process;
 
-/// Gives the third member the tag `replicatefrom: b`, which the simulated world reads from its name. Its priority lets it
-/// win an election against its upstream.
+/// The third member has the tag `replicatefrom: b`.
+pub(super) const LAYOUT: Layout = Layout::FLAT.with_upstream(2, 1);
+
+/// The third member's priority lets it win an election against its upstream.
 pub(super) fn configure(config: &mut Config) {
     if config.me.as_str() == NAMES[2] {
-        (config.me, config.priority) = ("c<b".into(), 2);
+        config.priority = 2;
     }
 }
 

@@ -224,6 +224,7 @@ pub(crate) const WORLDS: &[WorldSpec] = &[
         question: "does a cascaded standby fall back to the leader, return to its upstream, and take over?",
         limits: "three hosts, one commit, one crash or stalled request, exact clocks; only stops take time; one failover",
         hosts: 3,
+        layout: super::cascade::LAYOUT,
         configure: super::cascade::configure,
         bounds: super::cascade::bounds,
         goals: super::cascade::GOALS,

@@ -2,13 +2,11 @@
 
 use super::goals::{SYNC_COMMIT, WRITABLE};
 use super::restrict::{commits_before_failover, no_repairs, no_stalls, until_new_primary};
-use super::spec::{DEFAULT, Goal, NAMES, WorldSpec};
-use primacy_core::Config;
-use primacy_core::policy::sites::CrossSite;
+use super::spec::{DEFAULT, Goal, WorldSpec};
 use primacy_sim::world::World;
 use primacy_sim::world::enumerate::{ANY, Bounds};
+use primacy_sim::world::layout::Layout;
 use primacy_sim::world::postgres::Process;
-use primacy_sim::world::sites::name_in_site;
 
 pub(super) const TWO_SITES: WorldSpec = WorldSpec {
     name: "two-sites",
@@ -16,7 +14,8 @@ pub(super) const TWO_SITES: WorldSpec = WorldSpec {
     limits: "four hosts, one commit, power loss of any two hosts, no repair, no stalled request, exact clocks; operations take \
          no time; stops when a new primary accepts writes",
     hosts: 4,
-    configure,
+    layout: Layout::in_pairs(4),
+    configure: |config| config.acks = 1,
     bounds: || Bounds {
         epoch_max: 2,
         commits: 1,
@@ -34,12 +33,6 @@ pub(super) const TWO_SITES: WorldSpec = WorldSpec {
     goals: &[SYNC_COMMIT, WRITABLE, LOCAL_FAILOVER, LOCAL_STANDBY_REMOVED, SITE_LOST],
     ..DEFAULT
 };
-
-fn configure(config: &mut Config) {
-    let host = NAMES.iter().position(|name| *name == config.me.as_str()).unwrap_or_default();
-    config.me = name_in_site(config.me.as_str(), host / 2 + 1, CrossSite::PreferRemote);
-    config.acks = 1;
-}
 
 fn is_primary(world: &World, host: usize) -> bool {
     world.hosts[host].postgres.process == Process::Primary

@@ -7,6 +7,7 @@ use primacy_core::{Config, Span};
 use primacy_sim::world::enumerate::{Bounds, EventCounts};
 use primacy_sim::world::event::{Event, Fault, HostId};
 use primacy_sim::world::host::Host;
+use primacy_sim::world::layout::Layout;
 use primacy_sim::world::{Setup, StepOutput, World};
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ pub(crate) struct WorldSpec {
     pub hosts: usize,
     /// Each host's configuration in ticks, for a world of a user's cluster. If empty, all hosts have the same one.
     pub members: &'static [Config],
+    /// The members' sites and `replicatefrom` tags.
+    pub layout: Layout,
     /// The host whose agent is already running when `prepare` is called.
     pub bootstraps: Option<HostId>,
     /// Adjusts each node's configuration.
@@ -58,6 +61,7 @@ pub(crate) const DEFAULT: WorldSpec = WorldSpec {
     checks_liveness: true,
     hosts: 2,
     members: &[],
+    layout: Layout::FLAT,
     bootstraps: None,
     configure: |_| {},
     prepare: healthy,
@@ -125,7 +129,13 @@ impl WorldSpec {
             config.crash_failover |= config.suspect_after > Span::ZERO;
             Arc::new(config)
         });
-        Arc::new(Setup { configs: configs.collect(), instant: true, outside: false, bounds })
+        Arc::new(Setup {
+            configs: configs.collect(),
+            layout: self.layout,
+            instant: true,
+            outside: false,
+            bounds,
+        })
     }
 
     /// The events that are enabled in a state of this world.

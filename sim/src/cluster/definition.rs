@@ -1,10 +1,10 @@
 //! The description of a cluster.
 
 use super::hardware::{Durations, Workload};
-use crate::world::event::{HostId, name};
-use crate::world::sites::name_in_site;
+use crate::world::event::HostId;
+use crate::world::layout::Layout;
 use primacy_core::policy::sites::CrossSite;
-use primacy_core::{Config, Name, Span};
+use primacy_core::{Config, Span};
 
 /// The largest number of members with a database.
 pub const MEMBERS_MAX: usize = 7;
@@ -93,11 +93,13 @@ impl Cluster {
         }
     }
 
-    /// The name under which a simulated world knows `member`. It adds the member's site and its `replicatefrom` tag to `base`.
-    pub fn name_in_world(&self, member: &Member, base: &str) -> Name {
-        let sited =
-            member.configured_site.map_or(base.into(), |site| name_in_site(base, site + 1, self.cross_site));
-        let tag = member.replicate_from.map(|upstream| format!("<{}", name(upstream as HostId)));
-        format!("{sited}{}", tag.unwrap_or_default()).as_str().into()
+    /// The members' sites and `replicatefrom` tags in a simulated world.
+    pub fn layout(&self) -> Layout {
+        let mut layout = Layout::FLAT;
+        for (host, member) in self.members.iter().enumerate() {
+            layout.sites[host] = member.configured_site.map(|site| site + 1);
+            layout.upstreams[host] = member.replicate_from.map(|upstream| upstream as HostId);
+        }
+        Layout { cross_site: self.cross_site, ..layout }
     }
 }

@@ -94,6 +94,7 @@ pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Re
 mod tests {
     use super::*;
     use crate::world::fixtures::with_primary;
+    use crate::world::layout::Layout;
     use crate::world::postgres::Process;
     use primacy_core::Epoch;
     use std::sync::Arc;
@@ -102,8 +103,8 @@ mod tests {
     fn detects_a_cycle() {
         let mut world = with_primary();
         let data = world.hosts[0].postgres.data.clone();
-        for (host, name, upstream) in [(1, "b<c", 0), (2, "c<b", 1)] {
-            Arc::make_mut(&mut Arc::make_mut(&mut world.setup).configs[usize::from(host)]).me = name.into();
+        Arc::make_mut(&mut world.setup).layout = Layout::FLAT.with_upstream(1, 2).with_upstream(2, 1);
+        for (host, upstream) in [(1, 0), (2, 1)] {
             world.host(host).postgres.data.clone_from(&data);
             world.host(host).postgres.process = Process::Recovery(Some((upstream, Epoch(1))));
         }

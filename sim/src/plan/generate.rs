@@ -2,7 +2,7 @@
 
 use super::definition::{Plan, PlanSettings};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
-use super::members::MemberSettings;
+use super::members::Members;
 use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
 use super::{bursts, routine, wide};
 use crate::world::event::{HostId, Site};
@@ -19,11 +19,7 @@ fn runner(seed: u64) -> TestRunner {
 }
 
 /// Like [`tree`], for a default seed that runs on these members.
-pub(crate) fn for_members(
-    seed: u64,
-    length_ms: u64,
-    members: &[MemberSettings],
-) -> Box<dyn ValueTree<Value = Plan>> {
+pub(crate) fn for_members(seed: u64, length_ms: u64, members: &Members) -> Box<dyn ValueTree<Value = Plan>> {
     Box::new(
         routine::plans(members, length_ms)
             .new_tree(&mut runner(seed))
@@ -34,7 +30,7 @@ pub(crate) fn for_members(
 /// The seed's plan as a proptest value tree. Shrinking the tree removes faults and resets parameters.
 pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
     if let Some(hosts) = routine::hosts(seed) {
-        return for_members(seed, length_ms, &MemberSettings::defaults(hosts));
+        return for_members(seed, length_ms, &Members::defaults(hosts));
     }
     let mut runner = runner(seed);
     if seed >= STANDBY_SEEDS {

@@ -19,10 +19,10 @@ pub use generate::{from_seed, tree};
 
 pub(crate) use fault::faults_among;
 pub(crate) use generate::for_members;
-pub(crate) use members::MemberSettings;
+pub(crate) use members::Members;
 pub(crate) use routine::host_legend;
 pub use routine::{DEFAULT_SEEDS, DEFAULT_SITE_SEEDS, default_seed};
-pub(crate) use sites::member_name;
+pub(crate) use sites::layout;
 pub use sites::{SITE_SEEDS, site_seed};
 pub use standby_cluster::{STANDBY_SEEDS, standby_seed};
 pub use wide::{BIASED_SEEDS, WIDE_SEEDS, biased_seed, wide_seed};

@@ -4,7 +4,7 @@
 
 use super::definition::{Plan, PlanSettings};
 use super::fault::{FaultKind, PlannedFault};
-use super::members::{COMMITS_PER_S, MemberSettings};
+use super::members::{COMMITS_PER_S, Members};
 use crate::world::event::{HostId, Site};
 use primacy_core::Span;
 use proptest::collection::vec;
@@ -76,8 +76,8 @@ pub(super) fn hosts(seed: u64) -> Option<HostId> {
     DEFAULT_SEEDS.contains(&seed).then_some(if seed.is_multiple_of(3) { 5 } else { 3 })
 }
 
-pub(super) fn plans(members: &[MemberSettings], length_ms: u64) -> impl Strategy<Value = Plan> + use<> {
-    let (hosts, ttl_ms) = (members.len() as HostId, members[0].config.ttl.0 / 1_000);
+pub(super) fn plans(members: &Members, length_ms: u64) -> impl Strategy<Value = Plan> + use<> {
+    let (hosts, ttl_ms) = (members.configs.len() as HostId, members.configs[0].ttl.0 / 1_000);
     // One incident for each period, so that most of them meet a cluster that has recovered.
     let periods = (length_ms / (15_000 + 3 * ttl_ms)).max(1);
     let period_ms = (length_ms - 5_000) / periods;
@@ -124,8 +124,8 @@ fn incident(hosts: HostId, ttl_ms: u64) -> impl Strategy<Value = Vec<PlannedFaul
         .prop_map(|(first, further)| [vec![first], further].concat())
 }
 
-fn settings(members: &[MemberSettings]) -> impl Strategy<Value = PlanSettings> + use<> {
-    let config = &members[0].config;
+fn settings(members: &Members) -> impl Strategy<Value = PlanSettings> + use<> {
+    let config = &members.configs[0];
     let settings = PlanSettings {
         commits_per_s: COMMITS_PER_S,
         lag_max: config.lag_bytes_max,
@@ -136,7 +136,7 @@ fn settings(members: &[MemberSettings]) -> impl Strategy<Value = PlanSettings> +
         failsafe: config.failsafe,
         ..PlanSettings::quiet(config.ttl.0 / 1_000)
     };
-    let clocks = vec(-900..=900i64, members.len());
+    let clocks = vec(-900..=900i64, members.configs.len());
     let delay = prop_oneof![2 => Just(2_000), 1 => 500..60_000u64];
     let late = prop_oneof![2 => Just(0), 1 => 1..300u64];
     let slowness = prop_oneof![2 => Just(10), 1 => 5..40u64];

@@ -3,9 +3,7 @@
 use super::definition::PlanSettings;
 use super::routine::DEFAULT_SITE_SEEDS;
 use super::wide::WIDE_SEEDS;
-use crate::world::event::HostId;
-use crate::world::sites::name_in_site;
-use primacy_core::Name;
+use crate::world::layout::Layout;
 use primacy_core::policy::sites::CrossSite;
 use std::ops::Range;
 
@@ -18,14 +16,13 @@ pub fn site_seed(seed: u64) -> Option<u64> {
     (seed < WIDE_SEEDS.start && seed % 8 == 6).then_some(range.start + seed / 16)
 }
 
-/// The name of the member `name` on `host` in a run of this seed.
-pub(crate) fn member_name(seed: u64, settings: &PlanSettings, host: HostId, name: &Name) -> Name {
-    let host = usize::from(host);
+/// The sites of the members in a run of this seed.
+pub(crate) fn layout(seed: u64, settings: &PlanSettings) -> Layout {
     if DEFAULT_SITE_SEEDS.contains(&seed) {
-        return name_in_site(name.as_str(), host / 2 + 1, CrossSite::PreferRemote);
+        return Layout::in_pairs(usize::from(settings.hosts()));
     }
     if !SITE_SEEDS.contains(&seed) {
-        return name.clone();
+        return Layout::FLAT;
     }
     // The seed modulo 7 chooses the number of hosts. Site 0 stands for a member without one.
     const LAYOUTS: [[usize; 7]; 5] = [
@@ -51,5 +48,11 @@ pub(crate) fn member_name(seed: u64, settings: &PlanSettings, host: HostId, name
     {
         mode = CrossSite::PreferRemote;
     }
-    if sites[host] == 0 { name.clone() } else { name_in_site(name.as_str(), sites[host], mode) }
+    let mut layout = Layout { cross_site: mode, ..Layout::FLAT };
+    for (host, site) in sites.iter().enumerate() {
+        if *site > 0 {
+            layout.sites[host] = Some(*site);
+        }
+    }
+    layout
 }

@@ -4,23 +4,22 @@
 
 use super::state::{Routine, Run};
 use crate::invariants::Violation;
-use crate::plan::{MemberSettings, Plan};
+use crate::plan::{Members, Plan};
 use crate::world::enumerate::Bounds;
 use crate::world::{Setup, World};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 impl Run {
-    pub(crate) fn routine(
-        seed: u64,
-        plan: &Plan,
-        members: &[MemberSettings],
-        outside: bool,
-        with_trace: bool,
-    ) -> Run {
-        let configs = members.iter().map(|member| Arc::new(member.config.clone())).collect();
-        let world =
-            World::new(Arc::new(Setup { configs, instant: false, outside, bounds: Bounds::default() }));
+    pub(crate) fn routine(seed: u64, plan: &Plan, members: &Members, outside: bool, with_trace: bool) -> Run {
+        let configs = members.configs.iter().cloned().map(Arc::new).collect();
+        let world = World::new(Arc::new(Setup {
+            configs,
+            layout: members.layout,
+            instant: false,
+            outside,
+            bounds: Bounds::default(),
+        }));
         let mut plan = plan.clone();
         let mut faults = std::mem::take(&mut plan.faults);
         faults.sort_by_key(|fault| Reverse(fault.at_ms));

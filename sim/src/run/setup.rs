@@ -5,6 +5,7 @@ use crate::reconfiguration::Change;
 use crate::world::Setup;
 use crate::world::enumerate::Bounds;
 use crate::world::event::HostId;
+use crate::world::layout::Layout;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{Config, Name, Span};
 use std::sync::Arc;
@@ -74,6 +75,7 @@ pub(super) fn setup(plan: &Plan, outside: bool) -> Arc<Setup> {
         .then(|| Arc::new(Config::new(REMOTE.into(), Span::millis(plan.settings.ttl_ms))));
     Arc::new(Setup {
         configs: configs.chain(remote).collect(),
+        layout: Layout::FLAT,
         instant: false,
         outside,
         bounds: Bounds::default(),

@@ -16,9 +16,7 @@ impl Run {
             return self;
         }
         let mut setup = Arc::clone(&self.world.setup);
-        for (host, config) in (0..).zip(&mut Arc::make_mut(&mut setup).configs) {
-            Arc::make_mut(config).me = plan::member_name(seed, &self.plan.settings, host, &config.me);
-        }
+        Arc::make_mut(&mut setup).layout = plan::layout(seed, &self.plan.settings);
         Run::in_world(World::new(setup), seed, &self.plan, self.trace.is_some())
     }
 

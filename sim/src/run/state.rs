@@ -20,6 +20,7 @@ use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
+use crate::world::layout::Layout;
 use crate::world::{StepOutput, World};
 use primacy_core::{Config, Input};
 use std::sync::Arc;
@@ -185,6 +186,10 @@ impl Run {
             bias: None,
             routine: None,
         };
+        let layout = run.world.setup.layout;
+        if layout != Layout::FLAT {
+            run.add_trace_line(None, format_args!("  ! {layout}"));
+        }
         run.schedule_plan();
         run
     }
@@ -219,7 +224,6 @@ impl Run {
             self.schedule.at(start_us + duration_us, Event::Fault(fault));
         }
         if let Some((host, command)) = kind.command() {
-            let command = self.with_full_name(command);
             self.schedule.at(start_us, Event::Operate(host, command));
         }
         *self.counts.faults.entry(kind.label()).or_default() += 1;

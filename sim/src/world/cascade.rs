@@ -1,7 +1,7 @@
 //! Cascading replication: the agent's use of the [topology policy](primacy_core::policy::topology).
 //!
-//! A member named `c<b` has the tag `replicatefrom` for the second host. Its report is its node's last observation, so
-//! the report of a frozen agent gets arbitrarily stale. An upstream that sends no WAL is avoided at the next probe.
+//! A member's report is its node's last observation, so the report of a frozen agent gets arbitrarily stale.
+//! An upstream that sends no WAL is avoided at the next probe.
 
 use super::event::{Event, HostId};
 use super::output::StepOutput;
@@ -15,15 +15,12 @@ use std::collections::BTreeMap;
 impl Setup {
     /// The host that this host's `replicatefrom` tag names.
     pub(crate) fn replicates_from(&self, host: HostId) -> Option<HostId> {
-        match self.name(host).as_str().as_bytes() {
-            [.., b'<', upstream] => Some(upstream - b'a'),
-            _ => None,
-        }
+        *self.layout.upstreams.get(usize::from(host))?
     }
 
     /// Whether any member has a `replicatefrom` tag.
     pub(crate) fn has_cascade(&self) -> bool {
-        (0..self.configs.len() as HostId).any(|host| self.replicates_from(host).is_some())
+        self.layout.upstreams.iter().any(Option::is_some)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Small worlds for the invariants' unit tests.
 
 use super::bounds::Bounds;
+use super::layout::Layout;
 use super::postgres::{Data, Process, Timeline};
 use super::state::{Setup, World};
 use primacy_core::quorum::Quorum;
@@ -14,7 +15,13 @@ use std::sync::Arc;
 pub(crate) fn empty() -> World {
     let configs = ["a", "b", "c"].map(|name| Arc::new(Config::new(name.into(), Span::secs(5))));
     let bounds = Bounds::default();
-    World::new(Arc::new(Setup { configs: configs.to_vec(), instant: true, outside: false, bounds }))
+    World::new(Arc::new(Setup {
+        configs: configs.to_vec(),
+        layout: Layout::FLAT,
+        instant: true,
+        outside: false,
+        bounds,
+    }))
 }
 
 /// A world in which host 0 is the primary of epoch 1 and holds the lease.

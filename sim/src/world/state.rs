@@ -4,6 +4,7 @@ use super::bounds::{Bounds, EventCounts};
 use super::event::{HostId, MessageId, Site};
 use super::ghost::GhostState;
 use super::host::{Agent, Clock, Envelope, Host, SimGuard};
+use super::layout::Layout;
 use super::postgres::Postgres;
 use super::store::Store;
 use primacy_core::instance::PersistentState;
@@ -17,6 +18,8 @@ use std::sync::Arc;
 pub struct Setup {
     /// The configuration of each host's node. Its length is the number of hosts.
     pub configs: Vec<Arc<Config>>,
+    /// The members' sites and `replicatefrom` tags.
+    pub layout: Layout,
     /// Set for models: steps within a host take no time, and watch events arrive at once or not at all.
     pub instant: bool,
     /// Whether an external driver runs the nodes. The world then holds clones, updated after each input.

@@ -72,10 +72,9 @@ pub(super) struct HostState {
     pub traced_standbys: SyncStandbys,
 }
 
-/// The core's settings in the world's units, and with its notation for sites and `replicatefrom`.
+/// The core's settings in the world's units.
 fn config(cluster: &Cluster, member: &Member) -> Arc<Config> {
     let mut config = member.config.clone();
-    config.me = cluster.name_in_world(member, member.name());
     let bytes_per_second = cluster.workload.commits_per_second * cluster.workload.wal_bytes_per_commit;
     for limit in [&mut config.lag_bytes_max, &mut config.sync_lag_max] {
         *limit = limit.saturating_mul(1_000).div_ceil(bytes_per_second).min(1 << 60);
@@ -87,7 +86,13 @@ impl Trial {
     /// Empty hosts on which no agent runs yet.
     pub(super) fn new(cluster: &Arc<Cluster>, seed: u64) -> Trial {
         let configs = cluster.members.iter().map(|member| config(cluster, member)).collect();
-        let setup = Setup { configs, instant: false, outside: false, bounds: Bounds::default() };
+        let setup = Setup {
+            configs,
+            layout: cluster.layout(),
+            instant: false,
+            outside: false,
+            bounds: Bounds::default(),
+        };
         let (mut rng, mut queue) = (Rng::new(seed), Queue::default());
         queue.push(0, Step::Poll);
         Trial {
@@ -216,10 +221,6 @@ impl Trial {
 
     pub(super) fn add_trace_line(&mut self, line: std::fmt::Arguments<'_>) {
         let Some((trace, start)) = &mut self.trace else { return };
-        let mut line = line.to_string();
-        for (member, config) in self.cluster.members.iter().zip(&self.run.world.setup.configs) {
-            line = line.replace(config.me.as_str(), member.name());
-        }
         let seconds = (self.run.world.now - *start) as f64 / 1e6;
         writeln!(trace, "{seconds:8.3}s {line}").expect("writing to a string");
     }
