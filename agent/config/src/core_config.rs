@@ -5,7 +5,6 @@ use super::raw;
 use super::time::{parse_duration, parse_time};
 use super::timing;
 use primacy_core::{Config, ConfigError, Name, Span};
-use serde_json::Value;
 use std::time::Duration;
 
 const TTL_SECONDS_MAX: u64 = 3_600;
@@ -19,7 +18,6 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// The lower bound of `primary_stop_timeout`. With less, every stop would end in a kill and a crash recovery.
 const STOP_SECONDS_MIN: u64 = 5;
 
-const SUSPEND_TIMEOUT: Span = Span::secs(30);
 const SUSPEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// The lower bound of `retry_timeout`, as in Patroni. It leaves time for several requests.
@@ -28,7 +26,7 @@ const RETRY_SECONDS_MIN: u64 = 3;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The settings of the failover protocol for the member `name`.
-pub fn config(name: &str, file: &raw::File, document: &Value, errors: &mut Errors) -> Config {
+pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
     let mut core = from_dynamic(name, &file.bootstrap.dcs, &file.tags, errors);
     core.rewind = file.postgresql.use_pg_rewind.unwrap_or(file.bootstrap.dcs.postgresql.use_pg_rewind());
     if let Some(text) = &file.primacy.health_age {
@@ -40,18 +38,13 @@ pub fn config(name: &str, file: &raw::File, document: &Value, errors: &mut Error
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), errors);
     core.retry_timeout = retry_timeout(&file.bootstrap.dcs);
     core.crash_failover = crash_failover(&file.bootstrap.dcs, file.primacy.early_failover);
-    core.suspend_timeout = suspend_timeout(document, errors);
+    core.suspend_timeout = suspend_timeout(file.primacy.suspend_timeout(), errors);
     core
 }
 
 /// The value of [`Config::suspend_timeout`](primacy_core::Config::suspend_timeout), from `primacy.suspend_timeout`.
-fn suspend_timeout(document: &Value, errors: &mut Errors) -> Option<Span> {
-    let text = match &document["primacy"]["suspend_timeout"] {
-        Value::Null => return Some(SUSPEND_TIMEOUT),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    let Some(given) = parse_duration(&text).filter(|given| *given <= SUSPEND_TIMEOUT_MAX) else {
+fn suspend_timeout(text: &str, errors: &mut Errors) -> Option<Span> {
+    let Some(given) = parse_duration(text).filter(|given| *given <= SUSPEND_TIMEOUT_MAX) else {
         errors.push(format!(
             "primacy.suspend_timeout: expected a duration of up to 10min, such as 30s, or 0 to kill PostgreSQL at once, found {text:?}"
         ));

@@ -139,9 +139,8 @@ macro_rules! sections {
     ($(
         $(#[$doc:meta])* struct $section:ident {$(
             $vis:vis $type:ident $(.$property:ident $arguments:tt)*:
-                $($(#[$serde:meta])* $key:ident $(= $default:expr)?),+;
+                $($key:ident $(= $default:expr)?),+;
         )*}
-        $(without fields { $($others:tt)* })?
     )*) => {$(
         $(#[$doc])*
         #[derive(Default)]
@@ -156,7 +155,7 @@ macro_rules! sections {
                 #[derive(Default, Deserialize)]
                 #[serde(default)]
                 struct $section {
-                    $($($(#[$serde])* $key: Option<$type>,)+)*
+                    $($($key: Option<$type>,)+)*
                 }
                 let given = $section::deserialize(deserializer)?;
                 Ok(Self { $($($key: given.$key.unwrap_or_default(),)+)* })
@@ -170,8 +169,10 @@ macro_rules! sections {
         impl Field for $section {
             fn keys(section: &Key) -> Vec<Key> {
                 let mut table = Vec::new();
-                sections!(@rows section table $($type $(.$property $arguments)*: $($key $(= $default)?),+;)*);
-                $(sections!(@rows section table $($others)*);)?
+                $(
+                    let row = section.child($type::kind())$(.$property $arguments)*;
+                    $(row.declare::<$type>(stringify!($key), &[$($default.to_string())?], &mut table);)+
+                )*
                 table
             }
 
@@ -182,12 +183,6 @@ macro_rules! sections {
                 None
             }
         }
-    )*};
-    (@rows $section:ident $table:ident $(
-        $type:ident $(.$property:ident $arguments:tt)*: $($key:ident $(= $default:expr)?),+;
-    )*) => {$(
-        let row = $section.child($type::kind())$(.$property $arguments)*;
-        $(row.declare::<$type>(stringify!($key), &[$($default.to_string())?], &mut $table);)+
     )*};
     (@getter Text $key:ident $default:expr) => {
         pub fn $key(&self) -> &str {

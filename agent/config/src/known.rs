@@ -5,7 +5,7 @@
 
 use super::keys::Kind::{self, Ignored, Section};
 use super::keys::{Field, path_of};
-use super::raw::{File, Stores};
+use super::raw::File;
 use super::unknown::{self, KeyWarning};
 use serde_json::Value;
 use std::any::Any;
@@ -30,14 +30,9 @@ pub fn reload_of(path: &str) -> Reload {
     }
 }
 
-/// The field of `file` for the key or section at `path`. Every key with a variable has this or a [`store_field`].
+/// The field of `file` for the key or section at `path`.
 pub fn field<'a>(file: &'a mut File, path: &str) -> Option<&'a mut dyn Any> {
     Some(path.split('.').try_fold(file as &mut dyn Field, Field::field)?)
-}
-
-/// Like [`field`], for a key of `stores`.
-pub fn store_field<'a>(stores: &'a mut Stores, path: &str) -> Option<&'a mut dyn Any> {
-    Some(path.split('.').try_fold(stores as &mut dyn Field, Field::field)?)
 }
 
 /// Checks every key of `document`.

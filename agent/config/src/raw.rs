@@ -2,7 +2,7 @@
 //!
 //! Each key is declared here, in a row of the form `Type.property(): key, key = default;`. The row yields a field, a method
 //! that returns the value or else the default, and an entry in the [table](super::known::all). `env` gives the keys environment
-//! variables, and `reload` overrides the reload class of the section. Keys `without fields` are read from the document.
+//! variables, and `reload` overrides the reload class of the section.
 
 #![allow(
     missing_docs,
@@ -14,6 +14,7 @@ use super::keys::Reload::{Agent, Postgres, Restart};
 use super::keys::{Field, Key, sections};
 use super::shape::Shape;
 use super::timing::TTL_SECONDS;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::any::Any;
@@ -48,11 +49,17 @@ types! {
     AnyMap = Map<String, Value>: Used(Shape::Names);
     // The key's reader checks the value, usually with a warning instead of an error.
     Lenient = Value: Used(Shape::Any);
-    Ignored = (): Kind::Ignored;
+    Ignored = IgnoredAny: Kind::Ignored;
     OptionalTls = Option<Tls>: Kind::Section, Tls;
     OptionalPgBouncer = Option<PgBouncer>: Kind::Section, PgBouncer;
     OptionalManagedEtcd = Option<ManagedEtcd>: Kind::Section, ManagedEtcd;
+    OptionalBackup = BackupSection: Kind::Section, Backup;
 }
+
+/// A [`Backup`] section as JSON, or null. Only JSON tells an option that is a boolean from one that is the text `off`.
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+pub struct BackupSection(pub Value);
 
 /// PostgreSQL parameters, as strings so that it gets them as written (`on`, `0700`). A null value removes a parameter.
 pub type Parameters = BTreeMap<String, Option<String>>;
@@ -69,23 +76,15 @@ sections! {
         pub Log.reload(Agent): log;
         pub Bootstrap.reload(Agent): bootstrap;
         pub Postgresql: postgresql;
-    } without fields {
-        Text.env().reload(Agent): site;
-        Lenient.reload(Agent): proxy;
+        pub Text.env().reload(Agent): site;
+        pub Lenient.reload(Agent): proxy;
         Ignored: thread_pool_size, thread_stack_size;
         Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
-        Consul: consul;
-        ZooKeeper: zookeeper;
-        Kubernetes: kubernetes;
-        Ignored.other_store("Exhibitor"): exhibitor;
-        Ignored.other_store("Raft"): raft;
-    }
-
-    /// The sections of the file for stores other than etcd.
-    struct Stores {
         pub Consul: consul;
         pub ZooKeeper: zookeeper;
         pub Kubernetes: kubernetes;
+        Ignored.other_store("Exhibitor"): exhibitor;
+        Ignored.other_store("Raft"): raft;
     }
 
     struct Consul {
@@ -94,7 +93,6 @@ sections! {
         pub Text.env().reload(Agent): token, service_check_interval = "5s", service_check_tls_server_name;
         pub Flag.env().reload(Agent): register_service = false;
         pub CommaList.env().reload(Agent): service_tags;
-    } without fields {
         Ignored: checks, consistency;
     }
 
@@ -114,8 +112,7 @@ sections! {
         pub TextMap.env(): labels, bootstrap_labels;
         pub Flag.env(): use_endpoints = false;
         pub Lenient.env(): ports;
-    } without fields {
-        Text: site_label;
+        pub Text: site_label;
         Ignored: bypass_api_service, retriable_http_codes;
     }
 
@@ -130,11 +127,11 @@ sections! {
         pub OptionalTls: tls;
         pub OptionalPgBouncer: pgbouncer;
         pub Aside: aside;
-    } without fields {
-        Text: restore_stall_timeout = "10min", suspend_timeout = "30s", pooler_key_file;
-        Count: disk_reserve_mb = 0;
-        Flag: require_proxy_source = false, forward_postgres_log = false;
-        BackupSecrets: backup_secrets;
+        // A restore command may wait long for a remote backup server.
+        pub Text: restore_stall_timeout = "10min", suspend_timeout = "30s", pooler_key_file;
+        pub Count: disk_reserve_mb = 0;
+        pub Flag: require_proxy_source = false, forward_postgres_log = false;
+        pub BackupSecrets: backup_secrets;
     }
 
     struct BackupSecrets {
@@ -178,8 +175,7 @@ sections! {
         pub Flag.env(): allowlist_include_members = false;
         pub TextMap.env(): http_extra_headers, https_extra_headers;
         pub Credentials: authentication;
-    } without fields {
-        Flag: mask_config = false;
+        pub Flag: mask_config = false;
         Ignored: thread_pool_size;
     }
 
@@ -188,8 +184,7 @@ sections! {
         pub Credentials: authentication;
         pub Flag.env(): insecure = false;
         pub Text.env(): cacert, certfile, keyfile, keyfile_password;
-    } without fields {
-        Flag: verify_name = true;
+        pub Flag: verify_name = true;
     }
 
     struct Credentials {
@@ -222,11 +217,10 @@ sections! {
     struct Bootstrap {
         pub ProgramOptions: initdb;
         pub Texts: pg_hba;
-        pub Text: #[serde(alias = "post_init")] post_bootstrap;
+        pub Text: post_bootstrap, post_init;
         pub Dcs: dcs;
-    } without fields {
-        Text: post_init, method = "initdb";
-        Lenient: from_backup;
+        pub Text: method = "initdb";
+        pub Lenient: from_backup;
         Ignored: users;
     }
 
@@ -241,21 +235,19 @@ sections! {
         pub Lenient: ignore_slots;
         pub DynamicPrimacy: primacy;
         pub DcsPostgresql: postgresql;
-    } without fields {
-        Text: pause_reason, synchronous_cross_site = "prefer_remote";
-        Count: max_timelines_history = 0;
-        AnyMap.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
+        pub Text: pause_reason, synchronous_cross_site = "prefer_remote";
+        pub Count: max_timelines_history = 0;
+        pub Lenient.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
         Ignored: check_timeline, primary_race_backoff;
     }
 
     /// Cluster-wide settings that Patroni does not have.
     struct DynamicPrimacy {
         pub Flag: automatic_restart = false;
-    } without fields {
-        Text: stale_route_timeout = "10s";
-        Flag: warm_standbys = false;
-        Count: warm_rate_mb = 32;
-        Backup: backup;
+        pub Text: stale_route_timeout = "10s";
+        pub Flag: warm_standbys = false;
+        pub Count: warm_rate_mb = 32;
+        pub OptionalBackup: backup;
     }
 
     struct Backup {
@@ -281,7 +273,7 @@ sections! {
 
 /// Adds the keys that are valid in both the member's and the cluster-wide `postgresql` section.
 macro_rules! postgresql_sections {
-    ($(struct $section:ident { $($fields:tt)* } $(without fields { $($others:tt)* })?)*) => {sections! {$(
+    ($(struct $section:ident { $($fields:tt)* })*) => {sections! {$(
         struct $section {
             $($fields)*
             pub TextMap.reload(Agent).with(Text::kind(), RECOVERY).with(Kind::Ignored, &["*"]): recovery_conf;
@@ -295,9 +287,7 @@ macro_rules! postgresql_sections {
             pub Lenient.reload(Agent): rewind, pg_ctl_timeout, krbsrvname;
             pub Lenient: use_unix_socket, use_unix_socket_repl;
             pub Lenient: remove_data_directory_on_rewind_failure, remove_data_directory_on_diverged_timelines;
-        } without fields {
-            $($($others)*)?
-            CommaList.reload(Agent): create_replica_methods, create_replica_method;
+            pub CommaList.reload(Agent): create_replica_methods, create_replica_method;
         }
     )*}};
 }
@@ -332,8 +322,7 @@ postgresql_sections! {
         pub Text.env().reload(Agent): proxy_address;
         pub Lenient.env().reload(Agent): pgpass;
         pub Authentication.reload(Agent): authentication;
-    } without fields {
-        TextMap.reload(Postgres): default_parameters;
+        pub TextMap.reload(Postgres): default_parameters;
         Ignored: use_slots;
     }
 }

@@ -1,8 +1,8 @@
 //! Reads `site` and `synchronous_cross_site`.
 
 use super::errors::Errors;
+use super::raw;
 use primacy_core::policy::sites::CrossSite;
-use serde_json::Value;
 
 /// The longest name of a site, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -22,28 +22,24 @@ pub fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// The member's site. `given` is the value of the key `site`, which can be a number.
-pub fn site(given: &Value, errors: &mut Errors) -> Option<String> {
-    let name = match given {
-        Value::Null => return None,
-        Value::String(text) if text.is_empty() => return None,
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    check_name(&name).map(|()| name).inspect_err(|why| errors.push(format!("site: {why}"))).ok()
+/// The member's site.
+pub fn site(file: &raw::File, errors: &mut Errors) -> Option<String> {
+    let name = file.site.as_deref().filter(|name| !name.is_empty())?;
+    if let Err(why) = check_name(name) {
+        errors.push(format!("site: {why}"));
+        return None;
+    }
+    Some(name.to_owned())
 }
 
-/// The mode that `given`, the value of `synchronous_cross_site`, names.
-pub fn cross_site(given: &Value, errors: &mut Errors) -> CrossSite {
-    let mode = if given.is_null() {
-        Some(CrossSite::PreferRemote)
-    } else {
-        given.as_str().and_then(CrossSite::parse)
-    };
+/// The mode that `synchronous_cross_site` names.
+pub fn cross_site(dcs: &raw::Dcs, errors: &mut Errors) -> CrossSite {
+    let given = dcs.synchronous_cross_site();
+    let mode = CrossSite::parse(given);
     if mode.is_none() {
         let names: Vec<&str> = CrossSite::ALL.iter().map(|mode| mode.name()).collect();
         errors.push(format!(
-            "bootstrap.dcs.synchronous_cross_site: expected one of {}, found {given}",
+            "bootstrap.dcs.synchronous_cross_site: expected one of {}, found {given:?}",
             names.join(", ")
         ));
     }
@@ -53,7 +49,16 @@ pub fn cross_site(given: &Value, errors: &mut Errors) -> CrossSite {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    fn site(given: &Value, errors: &mut Errors) -> Option<String> {
+        super::site(&crate::yaml::read(&json!({"site": given}).to_string()).expect("a file"), errors)
+    }
+
+    fn cross_site(given: &Value, errors: &mut Errors) -> CrossSite {
+        let dcs = crate::yaml::read(&json!({"synchronous_cross_site": given}).to_string());
+        super::cross_site(&dcs.expect("a section"), errors)
+    }
 
     #[test]
     fn a_site_is_any_printable_text() {

@@ -131,7 +131,7 @@ impl ProxyArgs {
         if let Some(other) = self.scope.as_ref().filter(|scope| **scope != settings.scope) {
             return Err(format!("this configuration belongs to cluster {}, not {other}", settings.scope));
         }
-        proxy.require_source(&document, &settings.postgres.connect);
+        proxy.require_source(&document, settings.requires_proxy_source, &settings.postgres.connect);
         if !proxy.errors.is_empty() {
             return Err(proxy.errors.join("\n"));
         }

@@ -1,7 +1,7 @@
 //! Takes the member's site from a label of its Kubernetes node, if `kubernetes.site_label` names one.
 
 use super::reload::Loaded;
-use crate::config::{Settings, Source};
+use crate::config::{Settings, Source, StoreKind};
 use crate::host::tasks::spawn_permanent;
 use crate::status::StatusHandle;
 use crate::store::node;
@@ -24,9 +24,12 @@ pub(super) struct NodeSite {
 impl NodeSite {
     /// Returns `None` unless `file` asks for the node's site, and has none of its own.
     pub(super) fn wanted_by(file: &Loaded, source: &Source) -> Option<NodeSite> {
-        let label =
-            file.document["kubernetes"]["site_label"].as_str().filter(|_| file.settings.site.is_none())?;
-        Some(NodeSite { settings: file.settings.clone(), label: label.to_owned(), source: source.clone() })
+        let StoreKind::Kubernetes(kubernetes) = &file.settings.store.kind else { return None };
+        if file.settings.site.is_some() {
+            return None;
+        }
+        let label = kubernetes.site_label.clone()?;
+        Some(NodeSite { settings: file.settings.clone(), label, source: source.clone() })
     }
 
     /// Makes one attempt, and returns whether the source has the site now.

@@ -68,11 +68,11 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
     let configured: BTreeSet<&str> =
         files.iter().filter_map(|file| file.configured_site.as_deref()).collect();
     let configured = Vec::from_iter(configured);
-    let given = dynamic.get(CROSS_SITE).unwrap_or(&Value::Null);
-    let cross_site = if given.is_null() && configured.is_empty() {
+    let dcs = Parsed::read("", Some(&dynamic))?.file.bootstrap.dcs;
+    let cross_site = if dcs.synchronous_cross_site.is_none() && configured.is_empty() {
         CrossSite::Any
     } else {
-        sites::cross_site(given, &mut Errors::default())
+        sites::cross_site(&dcs, &mut Errors::default())
     };
     notes.extend(site_notes(&files, cross_site));
     let members = databases.iter().map(|file| file.member(&dynamic, &names, &configured, &mut notes));
@@ -219,8 +219,8 @@ fn check_dynamic(dynamic: &Section, origin: &str) -> Result<Vec<String>> {
     let join = |errors: &[String]| anyhow!(errors.iter().map(rename).collect::<Vec<_>>().join("\n"));
     let parsed = Parsed::read("", Some(dynamic)).map_err(|invalid| join(&invalid.0))?;
     let mut errors = Errors::default();
-    core_config::config("member", &parsed.file, &parsed.document, &mut errors);
-    sites::cross_site(dynamic.get(CROSS_SITE).unwrap_or(&Value::Null), &mut errors);
+    core_config::config("member", &parsed.file, &mut errors);
+    sites::cross_site(&parsed.file.bootstrap.dcs, &mut errors);
     if !errors.0.is_empty() {
         return Err(join(&errors.0));
     }

@@ -36,7 +36,7 @@ impl MemberFile {
         }
         let mut errors = Errors::default();
         let name = member_name(&parsed.file, &mut errors);
-        let configured_site = sites::site(&parsed.document["site"], &mut errors);
+        let configured_site = sites::site(&parsed.file, &mut errors);
         let file = MemberFile { path: path.to_owned(), name, site, configured_site, text, parsed };
         if file.is_witness() && !file.runs_etcd() {
             errors.push("primacy.witness: a witness only runs etcd, so it needs primacy.etcd.data_dir");
@@ -61,8 +61,7 @@ impl MemberFile {
 
     /// The failover priority with which the member is simulated.
     pub(super) fn priority(&self) -> u32 {
-        let config =
-            core_config::config(&self.name, &self.parsed.file, &self.parsed.document, &mut Errors::default());
+        let config = core_config::config(&self.name, &self.parsed.file, &mut Errors::default());
         if lagging_setting(&self.parsed.document).is_some() { 0 } else { config.priority }
     }
 
@@ -125,7 +124,7 @@ impl MemberFile {
         let Parsed { file, document, unknown, .. } =
             Parsed::read(&self.text, Some(dynamic)).map_err(|error| anyhow!("{path}: {error}"))?;
         let mut errors = Errors::default();
-        let mut config = core_config::config(&self.name, &file, &document, &mut errors);
+        let mut config = core_config::config(&self.name, &file, &mut errors);
         self.check(&errors)?;
         // Mistakes in the dynamic configuration are the same for all members, and are reported once.
         let mistakes = unknown.iter().filter(|key| key.is_mistake && !key.key.starts_with("bootstrap.dcs."));

@@ -39,7 +39,7 @@ fn disagreement(file: &MemberFile, changes: &Section, dynamic: &Section) -> Opti
     patch(&mut own, changes.clone());
     let effect = |section: &Section| {
         let Parsed { file, document, .. } = Parsed::read("", Some(section)).ok()?;
-        let config = core_config::config("member", &file, &document, &mut Errors::default());
+        let config = core_config::config("member", &file, &mut Errors::default());
         let upstream = document["bootstrap"]["dcs"]["standby_cluster"].clone();
         Some((config, durability::lowered(&file, ""), upstream))
     };

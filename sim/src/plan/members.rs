@@ -23,9 +23,8 @@ pub(crate) struct Members {
 impl Members {
     /// The members that `primacy init` and `primacy join` create.
     pub(crate) fn defaults(hosts: HostId) -> Members {
-        let Parsed { file, document, .. } =
-            Parsed::read(INIT_FILE, None).expect("the default settings are valid");
-        let config = core_config::config("a", &file, &document, &mut Errors::default());
+        let Parsed { file, .. } = Parsed::read(INIT_FILE, None).expect("the default settings are valid");
+        let config = core_config::config("a", &file, &mut Errors::default());
         let member = |host| simulated(&config, host, &Workload::default());
         Members { configs: (0..hosts).map(member).collect(), layout: Layout::FLAT }
     }

@@ -2,10 +2,12 @@
 
 use super::errors::Errors;
 use super::methods::{BootstrapMethod, Methods};
+use super::pki::Pki;
 use super::postgres::Postgres;
 use super::raw;
 use super::section::Section;
 use super::time::{DURATION_SYNTAX, parse_duration};
+use primacy_tls::Secret;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -105,6 +107,28 @@ impl Backup {
     /// The repository and the stanza, for messages and as a key.
     pub fn location(&self) -> String {
         format!("stanza {} in {}", self.stanza, self.repository)
+    }
+}
+
+/// The value of `primacy.backup_secrets`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConfiguredSecrets {
+    /// The passphrase of an encrypted repository.
+    pub encryption_key: Option<Secret>,
+    /// The access key of an S3 repository.
+    pub s3_key: Option<Secret>,
+    /// The secret of that key.
+    pub s3_secret: Option<Secret>,
+    /// A directory with one file for each secret.
+    pub dir: Option<PathBuf>,
+}
+
+pub(super) fn secrets(given: raw::BackupSecrets) -> ConfiguredSecrets {
+    ConfiguredSecrets {
+        encryption_key: given.encryption_key.map(Secret),
+        s3_key: given.s3_key.map(Secret),
+        s3_secret: given.s3_secret.map(Secret),
+        dir: given.dir.map(PathBuf::from),
     }
 }
 
@@ -236,14 +260,16 @@ pub fn config_path(postgres: &Postgres) -> PathBuf {
 
 /// Reads the section, and enables archiving if it is present. The user's own commands stay in effect.
 pub(super) fn apply(
-    document: &Value,
+    bootstrap: &raw::Bootstrap,
+    pki: Option<&Pki>,
     scope: &str,
     (postgres, methods): (&mut Postgres, &mut Methods),
     warnings: &mut Vec<String>,
     errors: &mut Errors,
 ) -> Option<Backup> {
-    methods.bootstrap = methods.bootstrap.take().or_else(|| bootstrap_method(document, postgres, errors));
-    let backup = match Backup::parse(&document["bootstrap"]["dcs"]["primacy"]["backup"], scope) {
+    methods.bootstrap =
+        methods.bootstrap.take().or_else(|| bootstrap_method(bootstrap, pki, postgres, errors));
+    let backup = match Backup::parse(&bootstrap.dcs.primacy.backup.0, scope) {
         Ok(backup) => backup?,
         Err(lines) => {
             for line in lines {
@@ -272,14 +298,16 @@ fn own_program() -> Option<String> {
 }
 
 /// The bootstrap method that `bootstrap.from_backup` stands for. Its commands name paths of this host.
-fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) -> Option<BootstrapMethod> {
-    let given = &document["bootstrap"]["from_backup"];
+fn bootstrap_method(
+    bootstrap: &raw::Bootstrap,
+    pki: Option<&Pki>,
+    postgres: &Postgres,
+    errors: &mut Errors,
+) -> Option<BootstrapMethod> {
+    let given = &bootstrap.from_backup;
     // With a command, it is a method of the user's. Members that have joined know only the stanza.
     given.as_object().filter(|keys| !keys.contains_key("command") && keys.contains_key("label"))?;
-    if document["primacy"]["tls"]["dir"]
-        .as_str()
-        .is_some_and(|dir| Path::new(dir).join(RESTORED_FILE).exists())
-    {
+    if pki.is_some_and(|pki| pki.dir.join(RESTORED_FILE).exists()) {
         return None;
     }
     let mut word = |key: &str| {
@@ -305,7 +333,7 @@ fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) 
     ]);
     if given["fall_back"] == true
         && let Some(program) = own_program()
-        && let Some(mut section) = document["bootstrap"]["dcs"]["primacy"]["backup"].as_object().cloned()
+        && let Some(mut section) = bootstrap.dcs.primacy.backup.0.as_object().cloned()
     {
         section.insert("stanza".to_owned(), json!(stanza));
         keys.insert("command".to_owned(), json!(format!("{program} backup restore-files")));

@@ -50,11 +50,7 @@ impl FromStr for StoreUrl {
 
 /// Applies the options, and returns whether `file` is a client configuration. Such a file gets placeholders for the keys
 /// that only a member has; [`Settings::client_only`](super::Settings::client_only) keeps commands from using them.
-pub(super) fn apply(
-    file: &mut raw::File,
-    stores: &mut raw::Stores,
-    options: &ClientOptions,
-) -> Result<bool, String> {
+pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<bool, String> {
     if options.insecure {
         file.ctl.insecure = Some(true);
     }
@@ -66,10 +62,14 @@ pub(super) fn apply(
     let from_variable = || options.store_variable.as_deref().map(StoreUrl::from_str).transpose();
     let store = options.store.clone().map_or_else(from_variable, |store| Ok(Some(store)));
     if let Some(store) = store.map_err(|why| format!("DCS_URL: {why}"))? {
-        (file.etcd, file.etcd3, *stores) = Default::default();
+        file.etcd = raw::Etcd::default();
+        file.etcd3 = raw::Etcd::default();
+        file.consul = raw::Consul::default();
+        file.zookeeper = raw::ZooKeeper::default();
+        file.kubernetes = raw::Kubernetes::default();
         match store.scheme.as_str() {
-            "consul" => stores.consul.host = Some(store.host),
-            "zookeeper" => stores.zookeeper.hosts = Some(raw::OneOrMany::One(store.host)),
+            "consul" => file.consul.host = Some(store.host),
+            "zookeeper" => file.zookeeper.hosts = Some(raw::OneOrMany::One(store.host)),
             _ => file.etcd3.host = Some(store.host),
         }
         file.namespace = store.namespace.or(file.namespace.take());
@@ -78,7 +78,7 @@ pub(super) fn apply(
     if file.scope.is_none() {
         return Err("scope: missing; set it, or name the cluster after the command".to_owned());
     }
-    stores.kubernetes.use_endpoints = None;
+    file.kubernetes.use_endpoints = None;
     file.name = Some("primacy-client".to_owned());
     file.primacy = raw::Primacy::default();
     file.restapi.listen = Some("127.0.0.1:1".to_owned());

@@ -17,7 +17,10 @@ pub(super) fn config(file: &raw::File, errors: &mut Errors) -> CallbackCommands 
         .collect();
     given.insert(("postgresql.", "pre_promote"), own.pre_promote.as_ref().or(all.pre_promote.as_ref()));
     given.insert(("postgresql.", "before_stop"), own.before_stop.as_ref().or(all.before_stop.as_ref()));
-    given.insert(("bootstrap.", "post_bootstrap"), file.bootstrap.post_bootstrap.as_ref());
+    given.insert(
+        ("bootstrap.", "post_bootstrap"),
+        file.bootstrap.post_bootstrap.as_ref().or(file.bootstrap.post_init.as_ref()),
+    );
     let mut commands = CallbackCommands::new();
     for ((section, event), command) in given {
         match shlex::split(command.map_or("", String::as_str)) {

@@ -2,7 +2,7 @@
 
 use super::known::{self, Key};
 use super::programs::RENAMED;
-use super::raw::{Etcd, File, OneOrMany, Stores};
+use super::raw::{Etcd, File, OneOrMany};
 use super::store_choice;
 use super::yaml::read;
 use serde_json::Value;
@@ -25,17 +25,14 @@ pub(super) struct Applied {
     pub used: Vec<String>,
     /// Variables with a known prefix that have no effect.
     pub ignored: Vec<String>,
-    /// The value for the key `site`, which has no field.
-    pub site: Option<String>,
 }
 
-/// Overrides keys of `file` and `stores` with the variables. Empty variables are ignored.
+/// Overrides keys of `file` with the variables. Empty variables are ignored.
 ///
 /// # Errors
 /// Lists each variable with an invalid value.
 pub(super) fn apply(
     file: &mut File,
-    stores: &mut Stores,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Applied, Vec<String>> {
     let readable =
@@ -50,16 +47,13 @@ pub(super) fn apply(
             let Some(key) = name.strip_prefix(prefix).filter(|key| !SOURCE_VARIABLES.contains(key)) else {
                 continue;
             };
-            if key == "SITE" {
-                applied.site = Some(value.clone());
-            } else if let Some(declared) = key_of(key) {
+            if let Some(declared) = key_of(key) {
                 // Earlier releases ignored this name, so an invalid value must not stop the agent.
                 if key != "LOGLEVEL"
                     || ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&value.as_str())
                 {
-                    errors.extend(
-                        set(file, stores, declared, value).err().map(|it| format!("{name}: expected {it}")),
-                    );
+                    errors
+                        .extend(set(file, declared, value).err().map(|it| format!("{name}: expected {it}")));
                 }
             } else if !rename_program(file, key, value) {
                 applied.ignored.push(name.clone());
@@ -68,13 +62,13 @@ pub(super) fn apply(
             applied.used.push(name.clone());
         }
     }
-    consul_defaults(file, stores, &given);
+    consul_defaults(file, &given);
     if errors.is_empty() { Ok(applied) } else { Err(errors) }
 }
 
 /// Takes the keys that the `consul` section lacks from Consul's own variables, as Patroni's library does. Hosts that use Consul for
 /// other purposes have them too, so they never select the store.
-fn consul_defaults(file: &File, stores: &mut Stores, variables: &[(String, String)]) {
+fn consul_defaults(file: &mut File, variables: &[(String, String)]) {
     let text = |key| {
         Some(variables.iter().find(|(name, _)| name.strip_prefix("CONSUL_HTTP_") == Some(key))?.1.clone())
     };
@@ -82,14 +76,13 @@ fn consul_defaults(file: &File, stores: &mut Stores, variables: &[(String, Strin
         let mut value = None;
         flag(&mut value, &text(key)?).ok().and(value)
     };
-    let consul = &mut stores.consul;
+    let has_other =
+        store_choice::has_etcd(file) || file.zookeeper.hosts.is_some() || !file.kubernetes.labels.is_empty();
+    let consul = &mut file.consul;
     let has_section = [&consul.token, &consul.dc, &consul.scheme, &consul.cacert, &consul.cert]
         .iter()
         .any(|it| it.is_some())
         || consul.register_service.or(consul.verify).is_some();
-    let has_other = store_choice::has_etcd(file)
-        || stores.zookeeper.hosts.is_some()
-        || !stores.kubernetes.labels.is_empty();
     if has_section && !has_other && consul.host.is_none() && consul.port.is_none() {
         consul.host = text("ADDR").filter(|address| !address.starts_with("unix:"));
     }
@@ -106,10 +99,10 @@ fn key_of(variable: &str) -> Option<&'static Key> {
 }
 
 /// Parses `text` according to the type of `key`. The error describes the expected value.
-fn set(file: &mut File, stores: &mut Stores, key: &Key, text: &str) -> Result<(), &'static str> {
-    if let Some(field) = known::store_field(stores, &key.path()) {
-        // Kubernetes sets such a `PATRONI_CONSUL_PORT` for a service named `patroni-consul`.
-        return if text.starts_with("tcp://") { Ok(()) } else { set_field(field, key, text) };
+fn set(file: &mut File, key: &Key, text: &str) -> Result<(), &'static str> {
+    // Kubernetes sets such a `PATRONI_CONSUL_PORT` for a service named `patroni-consul`.
+    if ["consul", "zookeeper", "kubernetes"].contains(&key.section.as_str()) && text.starts_with("tcp://") {
+        return Ok(());
     }
     let etcd = known::field(file, &key.section).and_then(|section| section.downcast_mut::<Etcd>());
     match (etcd, key.name) {
@@ -256,8 +249,7 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             assert_eq!(key_of(&variable).map(Key::path), Some(key.path()));
             let is_used = |text: &&str| {
                 let given = [(format!("PATRONI_{variable}").into(), (*text).into())].into_iter();
-                apply(&mut File::default(), &mut Stores::default(), given)
-                    .is_ok_and(|applied| applied.used.len() == 1)
+                apply(&mut File::default(), given).is_ok_and(|applied| applied.used.len() == 1)
             };
             assert!(["1", "a: b"].iter().any(is_used), "{variable}");
         }

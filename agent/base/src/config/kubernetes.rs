@@ -32,6 +32,7 @@ pub(super) fn config(given: raw::Kubernetes, scope: &str, errors: &mut Errors) -
         endpoint: given.use_endpoints().then(|| endpoint(&given, errors)).flatten(),
         cacert: path(&given.cacert),
         kubeconfig: path(&given.kubeconfig),
+        site_label: given.site_label,
         context: given.context.filter(|name| !name.is_empty()),
     };
     StoreSettings { kind: StoreKind::Kubernetes(Box::new(kubernetes)), ..StoreSettings::default() }

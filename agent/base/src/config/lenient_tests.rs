@@ -115,3 +115,14 @@ fn dns_decides_on_tls_only_if_the_file_does_not() {
     assert_eq!(tls(json!({"srv": "a", "host": null, "protocol": "https"})), Some(true));
     assert_eq!(tls(json!({"srv": "a"})), Some(false));
 }
+
+#[test]
+fn a_quoted_flag_has_the_value_of_an_unquoted_one() {
+    assert!(with("restapi.mask_config", json!("yes")).rest.mask_config);
+    assert!(!with("restapi.mask_config", json!("false")).rest.mask_config);
+    assert_eq!(
+        with("ctl.verify_name", json!("false")).rest.check,
+        with("ctl.verify_name", json!(false)).rest.check
+    );
+    assert!(with("primacy.forward_postgres_log", json!("on")).forwards_postgres_log);
+}

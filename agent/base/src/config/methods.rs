@@ -2,6 +2,7 @@
 //! `postgresql.create_replica_methods`.
 
 use super::errors::Errors;
+use super::raw;
 use super::section::Section;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use serde_json::Value;
@@ -10,9 +11,6 @@ use std::time::Duration;
 
 /// The name of the built-in replica method.
 const BASEBACKUP: &str = "basebackup";
-
-/// The default of `primacy.restore_stall_timeout`. It is long because a command may wait for a remote backup server.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The ways in which this member creates a data directory.
 #[derive(Clone, Debug, PartialEq)]
@@ -213,46 +211,43 @@ impl Methods {
 }
 
 /// The names in a list of methods, which may also be one comma-separated string.
-pub(crate) fn method_names(list: &Value) -> Vec<String> {
-    let names = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
-    names
-        .iter()
-        .filter_map(Value::as_str)
-        .flat_map(|text| text.split(','))
-        .map(str::trim)
-        .filter(|name| !name.is_empty())
-        .map(str::to_owned)
-        .collect()
+fn method_names(list: &raw::OneOrMany) -> Vec<String> {
+    let texts = list.clone().list();
+    let names = texts.iter().flat_map(|text| text.split(',')).map(str::trim);
+    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads the methods. A key of the member's own `postgresql` section replaces the cluster-wide one.
-pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
+/// Reads the methods. Their sections can have any name, and are therefore taken from the `document`. A key of the member's own `postgresql` section replaces the cluster-wide one.
+pub(super) fn config(file: &raw::File, document: &Value, errors: &mut Errors) -> Methods {
     let both = [&document["bootstrap"]["dcs"]["postgresql"], &document["postgresql"]];
     let given = both.iter().filter_map(|section| section.as_object()).flatten();
     let mut sections: Section = given
         .filter(|(_, value)| !value.is_null())
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
-    let lists = ["create_replica_methods", "create_replica_method"].map(|key| sections.get(key));
+    let own = &file.postgresql;
+    let shared = &file.bootstrap.dcs.postgresql;
+    let lists = [
+        own.create_replica_methods.as_ref().or(shared.create_replica_methods.as_ref()),
+        own.create_replica_method.as_ref().or(shared.create_replica_method.as_ref()),
+    ];
     let names = lists.into_iter().flatten().map(method_names).find(|names| !names.is_empty());
     // Other keys would make a change of `listen` look like a change of the methods, and keep passwords in debug output.
     sections.retain(|key, value| value.is_object() && key != "authentication");
-    let bootstrap =
-        document["bootstrap"]["method"].as_str().filter(|name| *name != "initdb").and_then(|name| {
-            let keys = document["bootstrap"][name]
-                .as_object()
-                .filter(|keys| keys.get("command").is_some_and(Value::is_string))?;
-            Some(BootstrapMethod(Method { name: name.to_owned(), keys: keys.clone() }))
-        });
-    let stall_timeout = match &document["primacy"]["restore_stall_timeout"] {
-        Value::Null => STALL_TIMEOUT,
-        given => parse_duration(&text(given)).filter(|it| !it.is_zero()).unwrap_or_else(|| {
-            errors.push(format!(
-                "primacy.restore_stall_timeout: expected {DURATION_SYNTAX}, above zero; found {given}"
-            ));
-            STALL_TIMEOUT
-        }),
+    let name = file.bootstrap.method();
+    let bootstrap = match &document["bootstrap"][name] {
+        Value::Object(keys) if name != "initdb" && keys.get("command").is_some_and(Value::is_string) => {
+            Some(BootstrapMethod::new(name, keys.clone()))
+        }
+        _ => None,
     };
+    let given = file.primacy.restore_stall_timeout();
+    let stall_timeout = parse_duration(given).unwrap_or_default();
+    if stall_timeout.is_zero() {
+        errors.push(format!(
+            "primacy.restore_stall_timeout: expected {DURATION_SYNTAX}, above zero; found {given:?}"
+        ));
+    }
     let mut methods = Methods { bootstrap, replica: Vec::new(), stall_timeout, sections };
     methods.replica = methods.named(&names.unwrap_or_default());
     methods
@@ -264,7 +259,8 @@ mod tests {
     use serde_json::json;
 
     fn methods(document: &Value) -> Methods {
-        config(document, &mut Errors::default())
+        let file = crate::config::yaml::read(&document.to_string()).expect("valid");
+        config(&file, document, &mut Errors::default())
     }
 
     #[test]

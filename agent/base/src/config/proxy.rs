@@ -94,8 +94,9 @@ impl ProxySettings {
         ProxySettings { ports, members, read_only, drain_timeout, embedded, errors: keys.errors }
     }
 
-    /// Applies the rules for a member's `document`, such as `primacy.require_proxy_source`. `own` is its `postgresql.connect_address`.
-    pub fn require_source(&mut self, document: &Value, own: &Address) {
+    /// Applies the rules for a member's `document`, such as `primacy.require_proxy_source`, whose effect is `is_required`. `own` is its
+    /// `postgresql.connect_address`.
+    pub fn require_source(&mut self, document: &Value, is_required: bool, own: &Address) {
         if self.embedded && !document["proxy"]["pooler"].is_null() && !document["postgresql"].is_null() {
             self.errors.push(
                 "proxy.pooler: an agent runs no pooler, because its restart would disconnect all clients; set proxy.embedded to \
@@ -103,9 +104,8 @@ impl ProxySettings {
                     .to_owned(),
             );
         }
-        let is_set = |key| flag(&document["primacy"][key]) == Some(true);
         let is_shared = self.ports.limits.source_address.is_none_or(|source| own.host.parse() == Ok(source));
-        if is_set("require_proxy_source") && !is_set("witness") && self.ports.is_public() && is_shared {
+        if is_required && self.ports.is_public() && is_shared {
             self.errors.push(
                 "proxy.source_address: set it to a second address of this host, or the pg_hba.conf lines for members would \
                  apply to every client. To accept that, set primacy.require_proxy_source to false"

@@ -54,7 +54,14 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
     let ciphers =
         notes.read("restapi.ciphers", &given.ciphers, expected, |list| Ciphers::parse(list.as_str()?));
     let verify_client = given.verify_client().to_owned();
-    let check = if ctl.insecure() { ServerVerification::Nothing } else { ServerVerification::Names };
+    let mask_config = given.mask_config();
+    let check = if ctl.insecure() {
+        ServerVerification::Nothing
+    } else if ctl.verify_name() {
+        ServerVerification::Names
+    } else {
+        ServerVerification::Authority
+    };
     let backlog = notes.count("restapi.request_queue_size", &given.request_queue_size).unwrap_or(0);
     let listen = errors.required("restapi.listen", given.listen);
     let listen = address("restapi.listen", &listen, 8008, errors);
@@ -95,7 +102,7 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
         connect,
         authentication,
         alternative: None,
-        mask_config: false,
+        mask_config,
         client_authorization,
         allowlist,
         headers,
@@ -152,12 +159,8 @@ fn basic(username: &str, password: &str) -> String {
 }
 
 impl Rest {
-    /// Adds the settings that Patroni does not have.
-    pub(super) fn complete(&mut self, document: &Value, alternative_password: Option<String>) {
-        self.mask_config = !matches!(document["restapi"]["mask_config"], Value::Null | Value::Bool(false));
-        if document["ctl"]["verify_name"] == false && self.check == ServerVerification::Names {
-            self.check = ServerVerification::Authority;
-        }
+    /// Also accepts a second password for the configured user.
+    pub(super) fn accept_alternative(&mut self, alternative_password: Option<String>) {
         self.alternative = self
             .login()
             .zip(alternative_password)

@@ -1,7 +1,7 @@
 //! The agent's validated settings, built from the file, the dynamic configuration and the environment.
 
 use super::address::Endpoint;
-use super::backup::{self, Backup};
+use super::backup::{self, Backup, ConfiguredSecrets};
 use super::client::{self, ClientOptions};
 use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
@@ -77,6 +77,8 @@ pub struct Settings {
     pub warming_rate: Option<u64>,
     /// The repository and the schedule of managed backups; `None` without `primacy.backup`.
     pub backup: Option<Backup>,
+    /// The secrets for that repository that the file has or refers to.
+    pub backup_secrets: ConfiguredSecrets,
     /// The file with the keys of the proxies' poolers, besides those that the cluster CA provides.
     pub pooler_key_file: Option<PathBuf>,
     /// Whether the agent copies PostgreSQL's log to its standard output.
@@ -93,6 +95,8 @@ pub struct Settings {
     pub callbacks: CallbackCommands,
     /// The proxy for clients.
     pub proxy: ProxySettings,
+    /// Whether a proxy for other hosts must connect from another address than this member's.
+    pub requires_proxy_source: bool,
     /// The agent's log.
     pub log: Log,
     /// The retention of quarantined data directories.
@@ -174,13 +178,12 @@ impl Settings {
             Parsed::read(yaml, dynamic)?;
         let in_file = unsupported::in_dynamic(&written["bootstrap"]["dcs"]);
         let misspelled = unsupported::misspelled(&unknown_as_written);
-        let mut stores: raw::Stores = super::yaml::read(if written == json!({}) { "{}" } else { yaml })?;
-        let applied = environment::apply(&mut file, &mut stores, variables).map_err(Invalid)?;
+        let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
         let alternative =
             passwords::apply(&mut file, command.is_some(), &mut ignored).map_err(Invalid::one)?;
-        let client_only = command
-            .map_or(Ok(false), |it| client::apply(&mut file, &mut stores, it))
-            .map_err(Invalid::one)?;
+        let requires_proxy_source = file.primacy.require_proxy_source() && file.primacy.witness != Some(true);
+        let client_only =
+            command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
         let mut unsupported = unsupported::in_document(&document);
         unsupported.extend(applied.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
         // An unsupported key in the file's `bootstrap.dcs` prevents a bootstrap even if the dynamic
@@ -194,14 +197,10 @@ impl Settings {
         }
         ignored.extend(applied.ignored);
         let mut errors = Errors::default();
-        let site = sites::site(
-            &applied.site.clone().map_or_else(|| document["site"].clone(), Value::from),
-            &mut errors,
-        );
         // An address from the command line replaces the file's sections.
         let sections =
             if command.is_some_and(|it| it.names_store(client_only)) { &Value::Null } else { &document };
-        let store = store_choice::other_than_etcd(&file, stores, sections, &mut unsupported, &mut errors);
+        let store = store_choice::other_than_etcd(&mut file, sections, &mut unsupported, &mut errors);
         let mut settings =
             build(file, store, &document, ignored, errors).map_err(|Invalid(mut errors)| {
                 let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
@@ -216,10 +215,10 @@ impl Settings {
                 }
                 Invalid(errors)
             })?;
-        settings.rest.complete(&document, alternative);
+        settings.rest.accept_alternative(alternative);
         settings.unknown = unknown;
-        settings.site = site;
-        settings.proxy.require_source(&document, &settings.postgres.connect);
+        settings.requires_proxy_source = requires_proxy_source;
+        settings.proxy.require_source(&document, requires_proxy_source, &settings.postgres.connect);
         settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());
         settings.warnings.append(&mut settings.slots.warnings);
@@ -243,7 +242,9 @@ fn build(
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
     let prefix = prefix(file.namespace(), &scope);
-    let mut core = core_config::config(&name, &file, document, &mut errors);
+    let site = sites::site(&file, &mut errors);
+    let mut methods = methods::config(&file, document, &mut errors);
+    let mut core = core_config::config(&name, &file, &mut errors);
     let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
     let store =
         store.unwrap_or_else(|| etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes));
@@ -257,18 +258,23 @@ fn build(
     let watchdog = watchdog::device(&file.watchdog, &core, &mut errors);
     let mut warnings = file.tags.contradictions();
     let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
-    let mut methods = methods::config(document, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     postgres.commit_library = file.primacy.commit_library();
-    postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
-    let backup = backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
+    let backup = backup::apply(
+        &file.bootstrap,
+        pki.as_ref(),
+        &scope,
+        (&mut postgres, &mut methods),
+        &mut warnings,
+        &mut errors,
+    );
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
-    let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
-    let dynamic = &document["bootstrap"]["dcs"];
-    let stale_route_timeout = stale_route_timeout(&dynamic["primacy"], &mut errors);
-    let warming_rate = warming_rate(&dynamic["primacy"], &mut errors);
-    let cross_site = sites::cross_site(&dynamic["synchronous_cross_site"], &mut errors);
+    let dcs = &file.bootstrap.dcs;
+    let standby_cluster = super::standby_cluster::config(&dcs.standby_cluster, &mut postgres, &mut errors);
+    let stale_route_timeout = stale_route_timeout(dcs.primacy.stale_route_timeout(), &mut errors);
+    let warming_rate = warming_rate(&dcs.primacy, &mut errors);
+    let cross_site = sites::cross_site(dcs, &mut errors);
     core.timelines_to_skip = timelines_to_skip(&scope, &core.me);
     core.bootstrap_from_backup = methods.bootstrap.is_some();
     core.clone_without_leader = methods.replica.iter().any(Method::needs_no_leader);
@@ -284,7 +290,7 @@ fn build(
         prefix,
         scope,
         name: name.as_str().into(),
-        site: None,
+        site,
         cross_site,
         store,
         rest,
@@ -299,13 +305,15 @@ fn build(
         stale_route_timeout,
         warming_rate,
         backup,
-        pooler_key_file: document["primacy"]["pooler_key_file"].as_str().map(Into::into),
-        forwards_postgres_log: super::tags::is_true(&document["primacy"]["forward_postgres_log"]),
+        forwards_postgres_log: file.primacy.forward_postgres_log(),
+        pooler_key_file: file.primacy.pooler_key_file.map(PathBuf::from),
+        backup_secrets: backup::secrets(file.primacy.backup_secrets),
         loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
         callbacks,
-        proxy: ProxySettings::read(&document["proxy"]),
+        proxy: ProxySettings::read(&file.proxy),
+        requires_proxy_source: false,
         log,
         aside,
         methods,
@@ -347,13 +355,8 @@ fn initial_dynamic(document: &Value, core: &Config, loop_wait: u64) -> Section {
     dynamic
 }
 
-fn stale_route_timeout(section: &Value, errors: &mut Errors) -> Span {
-    let text = match &section["stale_route_timeout"] {
-        Value::Null => return Span::secs(10),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    let micros = parse_duration(&text).and_then(|timeout| u64::try_from(timeout.as_micros()).ok());
+fn stale_route_timeout(text: &str, errors: &mut Errors) -> Span {
+    let micros = parse_duration(text).and_then(|timeout| u64::try_from(timeout.as_micros()).ok());
     if micros.is_none() {
         errors.push(format!(
             "bootstrap.dcs.primacy.stale_route_timeout: expected {DURATION_SYNTAX}, found {text:?}"
@@ -362,19 +365,15 @@ fn stale_route_timeout(section: &Value, errors: &mut Errors) -> Span {
     micros.map_or(Span::ZERO, Span)
 }
 
-fn warming_rate(section: &Value, errors: &mut Errors) -> Option<u64> {
-    let given = &section["warm_rate_mb"];
-    let megabytes = match given.as_u64().or_else(|| given.as_str()?.parse().ok()) {
-        None if given.is_null() => 32,
-        Some(megabytes @ 1..=100_000) => megabytes,
-        _ => {
-            errors.push(format!(
-                "bootstrap.dcs.primacy.warm_rate_mb: expected 1 to 100000 megabytes per second, found {given}"
-            ));
-            return None;
-        }
-    };
-    super::tags::is_true(&section["warm_standbys"]).then_some(megabytes << 20)
+fn warming_rate(given: &raw::DynamicPrimacy, errors: &mut Errors) -> Option<u64> {
+    let megabytes = given.warm_rate_mb();
+    if !(1..=100_000).contains(&megabytes) {
+        errors.push(format!(
+            "bootstrap.dcs.primacy.warm_rate_mb: expected 1 to 100000 megabytes per second, found {megabytes}"
+        ));
+        return None;
+    }
+    if given.warm_standbys() { Some(megabytes << 20) } else { None }
 }
 
 fn source_addresses(texts: &[String], errors: &mut Errors) -> Vec<IpAddr> {

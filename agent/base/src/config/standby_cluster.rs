@@ -69,13 +69,13 @@ impl StandbyCluster {
     }
 }
 
-/// Reads the section of a whole configuration, and adds its recovery parameters to those of the roles.
+/// Reads the section, and adds its recovery parameters to those of the roles.
 pub(super) fn config(
-    document: &Value,
+    section: &Value,
     postgres: &mut Postgres,
     errors: &mut Errors,
 ) -> Option<StandbyCluster> {
-    let parsed = StandbyCluster::parse(&document["bootstrap"]["dcs"]["standby_cluster"]);
+    let parsed = StandbyCluster::parse(section);
     let cluster = parsed.map_err(|error| errors.push(error)).ok()??;
     let leader = &mut postgres.standby_leader.parameters;
     if let Some(delay) = &cluster.apply_delay {

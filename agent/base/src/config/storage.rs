@@ -4,7 +4,6 @@ use super::errors::Errors;
 use super::postgres::Postgres;
 use super::raw;
 use primacy_core::policy::reclone_space::Consent;
-use serde_json::Value;
 use std::path::PathBuf;
 
 /// Adds these keys to the settings of the instance, and checks its paths.
@@ -31,6 +30,7 @@ pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mu
         }
     }
     postgres.run_dir = run_dir;
+    postgres.disk_reserve = reserve(section.disk_reserve_mb(), errors);
     postgres.aside_dir = aside_dir;
     postgres.delete_for_space = match section.aside.delete_for_space() {
         "never" => Consent::Never,
@@ -47,17 +47,13 @@ pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mu
 }
 
 /// The value of `primacy.disk_reserve_mb` in bytes. An eighth of it must hold a WAL segment.
-pub(super) fn reserve(given: &Value, errors: &mut Errors) -> u64 {
-    match given.as_u64().or_else(|| given.as_str()?.parse().ok()) {
-        None if given.is_null() => 0,
-        Some(megabytes @ (0 | 128..=1_048_576)) => megabytes << 20,
-        _ => {
-            errors.push(format!(
-                "primacy.disk_reserve_mb: expected 0, or 128 to 1048576 megabytes; found {given}"
-            ));
-            0
-        }
+fn reserve(megabytes: u64, errors: &mut Errors) -> u64 {
+    if matches!(megabytes, 0 | 128..=1_048_576) {
+        return megabytes << 20;
     }
+    errors
+        .push(format!("primacy.disk_reserve_mb: expected 0, or 128 to 1048576 megabytes; found {megabytes}"));
+    0
 }
 
 #[cfg(test)]

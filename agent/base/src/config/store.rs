@@ -132,6 +132,8 @@ pub struct Kubernetes {
     pub cacert: Option<PathBuf>,
     /// The file to use instead of the service account.
     pub kubeconfig: Option<PathBuf>,
+    /// The label of the pod's node that names the site of a member without one.
+    pub site_label: Option<String>,
     /// The context in a kubeconfig file, unless it is the current one.
     pub context: Option<String>,
 }

@@ -5,13 +5,14 @@ use super::store::StoreSettings;
 use super::unsupported::{self, Unsupported};
 use super::{consul, kubernetes, raw, zookeeper};
 use serde_json::Value;
+use std::mem::take;
 
 /// The sections with content, other than etcd's.
-fn sections(stores: &raw::Stores, document: &Value) -> Vec<&'static str> {
+fn sections(file: &raw::File, document: &Value) -> Vec<&'static str> {
     let has_address = [
-        ("consul", stores.consul.host.is_some() || stores.consul.url.is_some()),
-        ("zookeeper", stores.zookeeper.hosts.is_some()),
-        ("kubernetes", stores.kubernetes.namespace.is_some() || !stores.kubernetes.labels.is_empty()),
+        ("consul", file.consul.host.is_some() || file.consul.url.is_some()),
+        ("zookeeper", file.zookeeper.hosts.is_some()),
+        ("kubernetes", file.kubernetes.namespace.is_some() || !file.kubernetes.labels.is_empty()),
     ];
     let is_set = |(name, has_address): &(&str, bool)| *has_address || unsupported::is_set(&document[name]);
     has_address.into_iter().filter(is_set).map(|(name, _)| name).collect()
@@ -31,13 +32,12 @@ fn two_stores(other: &str) -> String {
 /// Earlier releases ran an existing member whose file had another store beside etcd. That still works, but such a section is added to
 /// `unsupported`, because the cluster may be in that store.
 pub(super) fn other_than_etcd(
-    file: &raw::File,
-    stores: raw::Stores,
+    file: &mut raw::File,
     document: &Value,
     unsupported: &mut Vec<Unsupported>,
     errors: &mut Errors,
 ) -> Option<StoreSettings> {
-    let sections = sections(&stores, document);
+    let sections = sections(file, document);
     if has_etcd(file) {
         unsupported
             .extend(sections.iter().map(|name| unsupported::prevents_joining(name, two_stores("etcd"))));
@@ -47,10 +47,10 @@ pub(super) fn other_than_etcd(
         errors.push(format!("{first}: {}", two_stores(second)));
     }
     Some(match *sections.first()? {
-        "consul" => consul::config(stores.consul, errors),
+        "consul" => consul::config(take(&mut file.consul), errors),
         "kubernetes" => {
-            kubernetes::config(stores.kubernetes, file.scope.as_deref().unwrap_or_default(), errors)
+            kubernetes::config(take(&mut file.kubernetes), file.scope.as_deref().unwrap_or_default(), errors)
         }
-        _ => zookeeper::config(stores.zookeeper, errors),
+        _ => zookeeper::config(take(&mut file.zookeeper), errors),
     })
 }

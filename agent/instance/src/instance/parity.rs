@@ -15,6 +15,7 @@ use primacy_postgres::{DataDirState, Instant, Runner, TimelineHistory};
 use primacy_sim::world::enumerate::Bounds;
 use primacy_sim::world::event::{Event, Fault, HostId};
 use primacy_sim::world::host::SimGuard;
+use primacy_sim::world::layout::Layout;
 use primacy_sim::world::{Setup, StepOutput, World};
 use std::cmp::Ordering;
 use std::process::Stdio;
@@ -103,7 +104,8 @@ impl Simulated {
     fn new() -> Simulated {
         let config = |name: &str| Arc::new(Config::new(name.into(), Span::secs(5)));
         let configs = ["a", "b", "c"].map(config).to_vec();
-        let setup = Setup { configs, instant: true, outside: false, bounds: Bounds::default() };
+        let setup =
+            Setup { configs, layout: Layout::FLAT, instant: true, outside: false, bounds: Bounds::default() };
         Simulated { world: World::new(Arc::new(setup)) }
     }
 

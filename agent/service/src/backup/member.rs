@@ -6,7 +6,7 @@ use super::plan::Lineage;
 use super::protocol::{Listed, Listing, Mark, Proposal, Request, Step, TIME_LIMIT};
 use super::secrets::Secrets;
 use super::target::Target;
-use crate::config::backup::{Backup, config_path};
+use crate::config::backup::{Backup, ConfiguredSecrets, config_path};
 use crate::config::{Settings, Source};
 use crate::host::files;
 use crate::status::StatusHandle;
@@ -36,15 +36,15 @@ pub(crate) struct Member {
 }
 
 /// The member's configuration as it is written. This blocks.
-fn document(source: &Source) -> anyhow::Result<Value> {
-    let read = source.read(None).map(|(_, document)| document);
-    read.map_err(|_| anyhow!("its configuration is invalid; run `primacy validate` there"))
+fn read_file(source: &Source) -> anyhow::Result<(Settings, Value)> {
+    source.read(None).map_err(|_| anyhow!("its configuration is invalid; run `primacy validate` there"))
 }
 
 /// Writes pgBackRest's configuration for the settings in effect, if they have backups. This blocks.
 pub(super) fn configure(settings: &Settings, source: &Source) -> anyhow::Result<()> {
     let Some(backup) = &settings.backup else { return Ok(()) };
-    let secrets = Secrets::load(settings, &document(source)?, backup)?;
+    let (written, _) = read_file(source)?;
+    let secrets = Secrets::load(settings, &written.backup_secrets, backup)?;
     PgBackRest::configure(&config_path(&settings.postgres), backup.clone(), &secrets, Some(settings))
         .map(drop)
 }
@@ -123,11 +123,11 @@ impl Member {
 
     async fn set_up(&self, step: Step, proposal: Proposal) -> anyhow::Result<()> {
         let settings = &*self.settings;
-        let document = document(&self.source)?;
+        let (written, document) = read_file(&self.source)?;
         let parsed =
             Backup::parse(&proposal.section, &settings.scope).map_err(|lines| anyhow!(lines.join("; ")))?;
         let backup = parsed.context("the request names no repository")?;
-        let secrets = self.secrets_for(&backup, &proposal, &document)?;
+        let secrets = self.secrets_for(&backup, &proposal, &written.backup_secrets)?;
         let scratch =
             tempfile::Builder::new().prefix("backup-setup").tempdir_in(settings.postgres.run_dir())?;
         let config = scratch.path().join("pgbackrest.conf");
@@ -158,15 +158,20 @@ impl Member {
     }
 
     /// The proposed secrets, or else the saved ones for `backup`, or else those in use.
-    fn secrets_for(&self, backup: &Backup, proposal: &Proposal, document: &Value) -> anyhow::Result<Secrets> {
+    fn secrets_for(
+        &self,
+        backup: &Backup,
+        proposal: &Proposal,
+        configured: &ConfiguredSecrets,
+    ) -> anyhow::Result<Secrets> {
         let settings = &*self.settings;
         ensure!(
             proposal.secrets.is_empty() || settings.pki.is_some(),
             "it has no primacy.tls.dir in which to keep secrets; put them into primacy.backup_secrets in \
              each member's file, and repeat the command without the files"
         );
-        let saved = Secrets::load(settings, document, backup)?;
-        let in_use = Secrets::load(settings, document, settings.backup.as_ref().unwrap_or(backup))?;
+        let saved = Secrets::load(settings, configured, backup)?;
+        let in_use = Secrets::load(settings, configured, settings.backup.as_ref().unwrap_or(backup))?;
         Ok(proposal.secrets.clone().or(saved).or(in_use))
     }
 

@@ -128,14 +128,9 @@ impl<'a> Site<'a> {
     ///
     /// # Errors
     /// If pgBackRest's configuration cannot be written.
-    pub fn read_from(
-        &mut self,
-        backup: Backup,
-        given: Secrets,
-        document: &serde_json::Value,
-    ) -> anyhow::Result<()> {
-        let saved = Secrets::load(self.settings, document, &backup)?;
-        let present = Secrets::load(self.settings, document, &self.tool.backup)?;
+    pub fn read_from(&mut self, backup: Backup, given: Secrets) -> anyhow::Result<()> {
+        let saved = Secrets::load(self.settings, &self.settings.backup_secrets, &backup)?;
+        let present = Secrets::load(self.settings, &self.settings.backup_secrets, &self.tool.backup)?;
         let secrets = given.or(saved).or(present);
         let scratch =
             tempfile::Builder::new().prefix("restore").tempdir_in(self.settings.postgres.run_dir())?;

@@ -1,13 +1,14 @@
 //! The encryption key and the credentials of a repository. They are kept on each member, and never in the
 //! store.
 
+use crate::config::backup::ConfiguredSecrets;
 use crate::config::backup::{Backup, continues_stanza, stanza_generation};
 use crate::config::{Section, Settings};
 use crate::host::files;
 use anyhow::{Context as _, anyhow, ensure};
 use primacy_postgres::format;
+use primacy_tls::Secret;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// configuration file.
 const FILE: &str = "backup-secrets.json";
 
-/// The value of `primacy.backup_secrets`. It has no `Debug`, so that it cannot be logged by accident.
+/// The secrets of a repository. It has no `Debug`, so that it cannot be logged by accident.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Secrets {
@@ -59,18 +60,23 @@ fn saved(settings: &Settings) -> anyhow::Result<Saved> {
 }
 
 impl Secrets {
-    /// This member's secrets for `backup`: the saved ones, or else those that its configuration `document`
-    /// has or refers to.
+    /// This member's secrets for `backup`: the saved ones, or else the `configured` ones.
     ///
     /// # Errors
     /// If they cannot be read.
-    pub fn load(settings: &Settings, document: &Value, backup: &Backup) -> anyhow::Result<Secrets> {
-        let section = document["primacy"]["backup_secrets"].as_object().cloned().unwrap_or_default();
-        let configured = Secrets::deserialize(Value::Object(section))
-            .map_err(|_| anyhow!("primacy.backup_secrets: put the values in quotes"))?;
-        let dir = document["primacy"]["backup_secrets"]["dir"].as_str();
-        let in_files = dir.map(|dir| Secrets::read_dir(dir.as_ref())).transpose()?.unwrap_or_default();
-        Ok(saved(settings)?.of(backup).or(configured).or(in_files))
+    pub fn load(
+        settings: &Settings,
+        configured: &ConfiguredSecrets,
+        backup: &Backup,
+    ) -> anyhow::Result<Secrets> {
+        let text = |secret: &Option<Secret>| secret.clone().map(|Secret(text)| text);
+        let in_section = Secrets {
+            encryption_key: text(&configured.encryption_key),
+            s3_key: text(&configured.s3_key),
+            s3_secret: text(&configured.s3_secret),
+        };
+        let in_files = configured.dir.as_deref().map(Secrets::read_dir).transpose()?.unwrap_or_default();
+        Ok(saved(settings)?.of(backup).or(in_section).or(in_files))
     }
 
     /// Reads a directory with one file for each secret, such as a Secret of Kubernetes.

@@ -149,10 +149,10 @@ pub async fn admit(
 
     let source = source.clone();
     let file = spawn_blocking(move || source.read(None)).await.map_err(unavailable)?;
-    let (_, mut file) =
+    let (written, mut file) =
         file.map_err(|_| unavailable("its configuration file is invalid; run `primacy validate` there"))?;
     if let Some(backup) = &settings.backup {
-        let secrets = Secrets::load(settings, &file, backup).map_err(unavailable)?;
+        let secrets = Secrets::load(settings, &written.backup_secrets, backup).map_err(unavailable)?;
         file.as_object_mut().into_iter().for_each(|file| crate::config::patch(file, secrets.section()));
     }
     let (_, version) = preflight::check_version(settings).await.map_err(unavailable)?;

@@ -45,7 +45,7 @@ pub async fn run_with_backup(
     label: Option<String>,
     progress: Progress<'_>,
 ) -> anyhow::Result<()> {
-    let (settings, document) = source.read(None).map_err(|error| anyhow!(error))?;
+    let (settings, _) = source.read(None).map_err(|error| anyhow!(error))?;
     let data_dir = directories::resolve(&settings.postgres.data_dir)?;
     ensure!(
         !data_dir.join("PG_VERSION").exists(),
@@ -64,8 +64,12 @@ pub async fn run_with_backup(
         .context("set bootstrap.dcs.primacy.backup to the repository of the backups")?;
     // The agent's own file follows the dynamic configuration, which may be that of a failed attempt.
     let config = settings.postgres.run_dir().join("pgbackrest.bootstrap.conf");
-    let mut tool =
-        PgBackRest::configure(&config, own.clone(), &Secrets::load(&settings, &document, &own)?, None)?;
+    let mut tool = PgBackRest::configure(
+        &config,
+        own.clone(),
+        &Secrets::load(&settings, &settings.backup_secrets, &own)?,
+        None,
+    )?;
     ensure!(
         tool.stanzas().await?.iter().all(|stanza| stanza.name != own.stanza),
         "the new cluster would write to the stanza {}, which exists. If that has the newest data, name it with --stanza{}, and remove any \

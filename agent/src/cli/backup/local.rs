@@ -15,7 +15,6 @@ use crate::store::snapshot::Snapshot;
 pub(super) struct Local {
     /// With the dynamic configuration.
     pub settings: Settings,
-    pub document: serde_json::Value,
     /// Empty if the store is unreachable.
     pub contents: Contents,
     /// The highest timeline number that the store shows.
@@ -44,9 +43,9 @@ impl Local {
         let user = become_owner_of(&file.postgres.data_dir)?;
         let dynamic =
             contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
-        let (settings, document) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
+        let (settings, _) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
         let used = primacy_core::policy::restore::highest_used(&view).0;
-        Ok(Local { settings, document, contents, used, user })
+        Ok(Local { settings, contents, used, user })
     }
 
     pub(super) fn backup(&self) -> Result<Backup, Failure> {

@@ -84,7 +84,7 @@ async fn restore_copy(args: &RestoreArgs, target: &Target) -> Result<(), Failure
         let (_, named) = super::changed(current, given, &local.settings.scope)?;
         let present = local.settings.backup.clone().unwrap_or_else(|| named.clone());
         let mut site = Site::new(&local.settings, present, &local.contents, &progress)?;
-        site.read_from(named, secrets, &local.document)?;
+        site.read_from(named, secrets)?;
         site
     };
     site.place = args.dir.clone();

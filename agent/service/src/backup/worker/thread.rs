@@ -51,8 +51,7 @@ impl Backups {
 
     async fn keep_configured(mut self) {
         // The files in that directory change without a reload.
-        let document = self.source.document();
-        let has_dir = document.is_some_and(|file| file["primacy"]["backup_secrets"]["dir"].is_string());
+        let has_dir = self.agent.settings.get().backup_secrets.dir.is_some();
         let interval = if has_dir { SECRETS_INTERVAL } else { Duration::MAX };
         loop {
             // The agent holds the sender, so the channel stays open.
