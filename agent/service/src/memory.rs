@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 /// The memory of a running server. Agents of different releases exchange it, so a new field needs a default.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ServerMemory {
     pub processes: usize,
     /// The sum over all of its processes.
@@ -53,9 +53,6 @@ impl HugePagePool {
 }
 
 impl ServerMemory {
-    /// Its key in `GET /diagnostics`, and in the member's `primacy` object among the facts of `doctor`.
-    pub(crate) const FIELD: &str = "memory";
-
     /// Needs no SQL, because PostgreSQL reports the size of its shared memory only from version 15.
     pub(crate) fn read(postmaster: i32) -> io::Result<ServerMemory> {
         let own = |file: &str| {

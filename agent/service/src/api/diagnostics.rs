@@ -6,11 +6,9 @@ use super::response::ApiResponse;
 use super::state::Api;
 use crate::doctor::collect::{host, routes, software};
 use crate::doctor::crash::CrashHandling;
-use crate::doctor::facts::DEBIAN_FIELD;
+use crate::doctor::facts::MemberReport;
 use crate::host::tasks::blocking;
-use crate::memory::ServerMemory;
 use crate::procedure::old_directories;
-use crate::status::poolers::SeenPooler;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use primacy_postgres::Instant;
@@ -45,16 +43,16 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     let crash = CrashHandling::of(&settings, &api.directory, &api.status.view(), &denied);
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     report.host.routes = Some(routes);
+    report.member = MemberReport {
+        memory,
+        copies: Some(copies),
+        debian_clusters: Some(debian),
+        crash: Some(crash),
+        poolers: api.status.poolers.recent(),
+    };
     report.finished_ms = jiff::Timestamp::now().as_millisecond();
     match serde_json::to_value(report) {
-        Ok(mut document) => {
-            document[ServerMemory::FIELD] = serde_json::json!(memory);
-            document["copies"] = serde_json::json!(copies);
-            document[DEBIAN_FIELD] = serde_json::json!(debian);
-            document[CrashHandling::FIELD] = serde_json::json!(crash);
-            document[SeenPooler::FIELD] = serde_json::json!(api.status.poolers.recent());
-            ApiResponse::json(StatusCode::OK, &document)
-        }
+        Ok(document) => ApiResponse::json(StatusCode::OK, &document),
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Obstacle {
     pub remedy: String,
 }
 
-/// A member's part of `GET /diagnostics`.
+/// How a member would handle a crash of its primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CrashHandling {
     pub reaction: Reaction,
@@ -40,9 +40,6 @@ pub(crate) struct CrashHandling {
 }
 
 impl CrashHandling {
-    /// The key in the body of `GET /diagnostics`.
-    pub(crate) const FIELD: &str = "crash";
-
     /// `denied` are the other members that `restapi.allowlist` does not admit.
     pub(crate) fn of(
         settings: &Settings,

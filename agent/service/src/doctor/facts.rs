@@ -1,8 +1,14 @@
 //! The observations that the rules judge.
 
-use crate::status::member::{Extensions, Wal};
-use crate::status::upstream::Following;
+use super::crash::CrashHandling;
+use super::sites::SiteFacts;
+use crate::backup::copy::Description;
+use crate::memory::ServerMemory;
+use crate::status::member::MemberStatus;
+use crate::status::poolers::SeenPooler;
 use crate::store::backend::Server;
+use primacy_postgres::SoftwareReport;
+use primacy_postgres::adoption::DebianCluster;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,9 +16,6 @@ use std::time::Duration;
 
 /// An observation, or the reason why it could not be made.
 pub type Fact<T> = Result<T, String>;
-
-/// The key in the body of `GET /diagnostics` with the registrations of the data directory with Debian's tools.
-pub(crate) const DEBIAN_FIELD: &str = "debian_clusters";
 
 /// Everything that one run has observed.
 #[derive(Clone, Debug)]
@@ -27,6 +30,12 @@ pub struct Facts {
     pub config: Fact<ClusterConfig>,
     /// All known members that run PostgreSQL.
     pub members: Vec<Member>,
+    /// The reports of the members that have answered `GET /diagnostics`.
+    pub(crate) reports: BTreeMap<String, MemberReport>,
+    /// The reports of the members that have examined their software.
+    pub software: BTreeMap<String, Fact<SoftwareReport>>,
+    /// `None` without the store, or without a valid dynamic configuration.
+    pub(super) sites: Option<SiteFacts>,
     /// The members that have run in a second cluster after a recovery of etcd.
     pub split: Vec<String>,
     /// The hosts of those members, and this host if it is a witness.
@@ -69,84 +78,19 @@ pub struct Member {
     pub status: Fact<MemberStatus>,
 }
 
-/// The fields of `GET /patroni` that the rules need.
-#[derive(Clone, Debug, Default, Deserialize)]
+/// An agent's description of its member. Agents of different releases exchange it, so a new field needs a default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemberStatus {
-    pub state: String,
-    pub role: String,
-    pub replication_state: Option<String>,
-    pub server_version: Option<u32>,
-    pub needs_operator: Option<String>,
-    pub waits: Option<String>,
-    pub commits_alone: bool,
-    pub start_error: Option<String>,
-    pub guard: Option<String>,
-    pub watchdog_failed: bool,
-    pub failsafe_mode_is_active: bool,
-    pub pending_restart_reason: BTreeMap<String, serde_json::Value>,
-    /// The places where `synchronous_commit` bypasses synchronous replication.
-    pub synchronous_commit: Vec<String>,
-    pub unreplicated_slots: Vec<String>,
-    pub unlogged_tables: BTreeMap<String, u64>,
-    pub logical_slots: BTreeMap<String, String>,
-    pub archive: Option<Archive>,
-    pub checksums: Option<Checksums>,
-    pub commit_library: Option<primacy_postgres::CommitLibrary>,
-    pub tags: serde_json::Value,
-    pub upstream: serde_json::Value,
-    pub topology_error: Option<String>,
-    pub xlog: serde_json::Value,
-    /// The collectors add the results of other requests to it, under `diagnostics`.
-    pub primacy: serde_json::Value,
-}
-
-impl MemberStatus {
-    pub(super) fn following(&self) -> Option<Following> {
-        Following::deserialize(&self.upstream).ok()
-    }
-
-    pub(super) fn wal(&self) -> Wal {
-        Wal::deserialize(&self.xlog).unwrap_or_default()
-    }
-
-    pub(super) fn extensions(&self) -> Extensions {
-        Extensions::deserialize(&self.primacy).unwrap_or_default()
-    }
-
-    /// What another request has found out about the member; null if nothing.
-    pub(super) fn diagnostic(&self, name: &str) -> &serde_json::Value {
-        &self.primacy["diagnostics"][name]
-    }
-
-    pub(super) fn set_diagnostic(&mut self, name: &str, value: serde_json::Value) {
-        // Indexing panics for a value that is neither an object nor null, and the member has sent this one.
-        let mut all = self.primacy["diagnostics"].as_object().cloned().unwrap_or_default();
-        all.insert(name.to_owned(), value);
-        if !self.primacy.is_object() {
-            self.primacy = serde_json::Value::Null;
-        }
-        self.primacy["diagnostics"] = all.into();
-    }
-}
-
-/// The `archive` field of `GET /patroni`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Archive {
-    pub pending_files: u64,
-    pub unreadable: bool,
-    pub lag_seconds: u64,
-    pub error: Option<String>,
-}
-
-/// The `checksums` field of `GET /patroni`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Checksums {
-    pub enabled: bool,
-    pub failures: u64,
-    pub last_failure: Option<String>,
+pub(crate) struct MemberReport {
+    /// `None` while PostgreSQL is stopped.
+    pub memory: Option<Fact<ServerMemory>>,
+    /// The restored copies on its host.
+    pub copies: Option<Fact<Vec<Description>>>,
+    /// The registrations of the data directory with Debian's tools.
+    pub debian_clusters: Option<Fact<Vec<DebianCluster>>>,
+    pub crash: Option<CrashHandling>,
+    /// The poolers that report to it.
+    pub poolers: Vec<SeenPooler>,
 }
 
 /// The host of a member or of a witness.

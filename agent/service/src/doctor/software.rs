@@ -2,9 +2,6 @@
 
 use primacy_postgres::SoftwareReport;
 
-/// The key in a member's `primacy` object under which the collector puts its report, as a [`Fact`](super::facts::Fact).
-pub(super) const FIELD: &str = "software";
-
 /// The most databases that a message names.
 const NAMES_MAX: usize = 3;
 

@@ -103,8 +103,3 @@ pub struct SeenPooler {
     pub report: PoolerReport,
     pub key: KeyState,
 }
-
-impl SeenPooler {
-    /// The key of the list of poolers in the body of `GET /diagnostics`.
-    pub const FIELD: &str = "poolers";
-}

@@ -3,7 +3,7 @@
 use super::limits::{HOST_TIMEOUT, read_files};
 use super::{certificates, services};
 use crate::config::Settings;
-use crate::doctor::facts::{Fact, HostReport, Scheduling, Volume};
+use crate::doctor::facts::{Fact, HostReport, MemberReport, Scheduling, Volume};
 use crate::host::clock::{WAKE_UP_DELAY, now};
 use crate::host::{machine, priority};
 use crate::memory::ServerMemory;
@@ -19,12 +19,14 @@ use tokio::time::timeout;
 
 /// The body of `GET /diagnostics`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Diagnostics {
+pub(crate) struct Diagnostics {
     /// The wall clock before the inspection, in milliseconds since 1970.
     pub started_ms: i64,
     /// The wall clock after it.
     pub finished_ms: i64,
     pub host: HostReport,
+    #[serde(flatten)]
+    pub member: MemberReport,
 }
 
 pub(super) fn clock_ms() -> i64 {
@@ -32,10 +34,10 @@ pub(super) fn clock_ms() -> i64 {
 }
 
 /// Inspects this host, and records its clock.
-pub async fn diagnostics(settings: &Settings) -> Diagnostics {
+pub(crate) async fn diagnostics(settings: &Settings) -> Diagnostics {
     let started_ms = clock_ms();
     let host = HostReport { errors: Some(standing::errors(now())), ..inspect(settings).await };
-    Diagnostics { started_ms, finished_ms: clock_ms(), host }
+    Diagnostics { started_ms, finished_ms: clock_ms(), host, member: MemberReport::default() }
 }
 
 /// Whether `settings` are those of a member on this host. A command may use the file of any member.

@@ -3,11 +3,9 @@
 use super::host::{self, Diagnostics};
 use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, STORE, Section, Settings};
-use crate::doctor::crash::CrashHandling;
-use crate::doctor::facts::{DEBIAN_FIELD, Fact, Host, HostReport, Member, MemberStatus};
+use crate::doctor::facts::{Fact, Host, HostReport, Member, MemberReport};
 use crate::http::{self, Connection};
-use crate::memory::ServerMemory;
-use crate::status::poolers::SeenPooler;
+use crate::status::member::MemberStatus;
 use crate::store::snapshot::Snapshot;
 use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
@@ -45,13 +43,21 @@ pub(super) async fn ask_own_agent(settings: &Settings) -> Cached {
     Cached { endpoints: endpoints.collect(), dynamic: dynamic.and_then(|it| serde_json::from_value(it).ok()) }
 }
 
+/// What the members' agents have answered.
+#[derive(Default)]
+pub(super) struct Answers {
+    pub members: Vec<Member>,
+    pub reports: BTreeMap<String, MemberReport>,
+    pub hosts: Vec<Host>,
+}
+
 /// Queries every member that etcd knows or has known, except the `removed` ones, or without etcd those in `cached`.
 pub(super) async fn query(
     settings: &Settings,
     snapshot: Option<&Snapshot>,
     removed: &[String],
     cached: Cached,
-) -> (Vec<Member>, Vec<Host>) {
+) -> Answers {
     let mut endpoints = snapshot.map_or(cached.endpoints, |snapshot| {
         let recorded = snapshot.view.members.keys().map(|name| (name.to_string(), None));
         let running = snapshot.contents.members.iter().map(|(name, key)| (name.clone(), key.api_endpoint()));
@@ -72,15 +78,26 @@ pub(super) async fn query(
     });
     let local =
         async { if host::is_this_host(settings).await { Some(host::inspect(settings).await) } else { None } };
-    let (answers, local) = tokio::join!(join_all(queries), local);
-    let (members, mut hosts): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
+    let (all, local) = tokio::join!(join_all(queries), local);
+    let mut answers = Answers::default();
+    for (member, report, host) in all {
+        if let Some(report) = report {
+            answers.reports.insert(member.name.clone(), report);
+        }
+        answers.members.push(member);
+        answers.hosts.push(host);
+    }
     if let Some(local) = local {
-        add_local_report(&mut hosts, me, local);
+        add_local_report(&mut answers.hosts, me, local);
     } else if settings.witness {
         let reason = "the address of this witness is not one of this host's".to_owned();
-        hosts.push(Host { name: me.to_owned(), report: Err(reason.clone()), clock_offset_ms: Err(reason) });
+        answers.hosts.push(Host {
+            name: me.to_owned(),
+            report: Err(reason.clone()),
+            clock_offset_ms: Err(reason),
+        });
     }
-    (members, hosts)
+    answers
 }
 
 /// The saved endpoint of a member that still answers there. An agent that is cut off from the store has no key, even as the leader.
@@ -141,58 +158,31 @@ fn add_local_report(hosts: &mut Vec<Host>, me: &str, local: HostReport) {
     }
 }
 
-/// The whole body of `GET /diagnostics`.
-#[derive(serde::Deserialize)]
-struct Report {
-    #[serde(flatten)]
-    answer: Diagnostics,
-    #[serde(default)]
-    memory: Value,
-    #[serde(default)]
-    copies: Value,
-    #[serde(default)]
-    debian_clusters: Value,
-    #[serde(default)]
-    crash: Value,
-    #[serde(default)]
-    poolers: Value,
-}
-
 async fn ask(
     rest: &Rest,
     name: String,
     endpoint: Option<Endpoint>,
     is_registered: Option<bool>,
-) -> (Member, Host) {
+) -> (Member, Option<MemberReport>, Host) {
     let endpoint = endpoint.ok_or_else(|| format!("its agent is not running or cannot reach {STORE}"));
     let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let Report { answer, memory, copies, debian_clusters, crash, poolers } =
-            get(rest, endpoint.as_ref()?, "/diagnostics").await?;
+        let answer: Diagnostics = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
-        Ok::<_, String>((
-            answer.host,
-            offset,
-            [
-                (ServerMemory::FIELD, memory),
-                ("copies", copies),
-                (DEBIAN_FIELD, debian_clusters),
-                (CrashHandling::FIELD, crash),
-                (SeenPooler::FIELD, poolers),
-            ],
-        ))
+        Ok::<_, String>((answer, offset))
     };
-    let (mut status, diagnostics) = tokio::join!(status, diagnostics);
-    if let (Ok(status), Ok((.., fields))) = (&mut status, &diagnostics) {
-        for (name, value) in fields {
-            status.set_diagnostic(name, value.clone());
+    let (status, diagnostics) = tokio::join!(status, diagnostics);
+    let member = Member { name: name.clone(), is_registered, status };
+    match diagnostics {
+        Ok((answer, offset)) => {
+            (member, Some(answer.member), Host { name, report: Ok(answer.host), clock_offset_ms: Ok(offset) })
+        }
+        Err(reason) => {
+            (member, None, Host { name, report: Err(reason.clone()), clock_offset_ms: Err(reason) })
         }
     }
-    let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
-    let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };
-    (Member { name, is_registered, status }, host)
 }
 
 async fn get<T: DeserializeOwned>(rest: &Rest, endpoint: &Endpoint, path: &str) -> Fact<T> {

@@ -54,23 +54,24 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             members::query(settings, snapshot.as_ref().ok(), &removed, cached).await
         };
         let reports = software::query(&settings.rest, snapshot.iter().flat_map(|it| &it.contents.members));
-        let (mut members, witnesses, latency, reports) =
+        let (answers, witnesses, latency, reports) =
             tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency, reports);
-        software::attach(&mut members.0, &reports);
+        let mut sites = None;
         if let (Ok(snapshot), Ok(Some(dynamic))) = (&snapshot, &dynamic)
             && let Ok((settings, _)) = source.read(Some(dynamic))
         {
-            SiteFacts::new(&settings, snapshot).attach(&mut members.0);
+            sites = Some(SiteFacts::new(&settings, snapshot));
         }
         let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
-        (leader, dynamic, members, split, witnesses, latency)
+        (leader, dynamic, answers, reports, sites, split, witnesses, latency)
     };
-    let ((leader, dynamic, (members, hosts), split, mut witnesses, read_latency), etcd_members, servers) = tokio::join!(
+    let (cluster, etcd_members, servers) = tokio::join!(
         cluster,
         async { if settings.store.is_etcd() { etcd::members(settings).await } else { Ok(Vec::new()) } },
         other_store
     );
+    let (leader, dynamic, answers, software, sites, split, mut witnesses, read_latency) = cluster;
     // The record of a host outlasts its removal from etcd.
     witnesses.retain(|(name, _)| {
         name == settings.name.as_str() || etcd_members.iter().flatten().any(|it| it.name == *name)
@@ -81,9 +82,12 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         leader,
         config: dynamic.and_then(|dynamic| cluster_config(source, dynamic)),
-        members,
+        members: answers.members,
+        reports: answers.reports,
+        software,
+        sites,
         split,
-        hosts,
+        hosts: answers.hosts,
         witnesses,
         servers,
         etcd: Etcd {

@@ -2,14 +2,13 @@
 
 use super::limits::no_answer;
 use crate::config::Rest;
-use crate::doctor::facts::{Fact, Member};
-use crate::doctor::software::{FIELD, databases, problems};
+use crate::doctor::facts::Fact;
+use crate::doctor::software::{databases, problems};
 use crate::http::{self, Connection};
 use crate::store::directory::{self, Contents};
 use futures_util::future::join_all;
 use hyper::Method;
 use primacy_postgres::SoftwareReport;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -40,15 +39,6 @@ async fn ask(rest: &Rest, member: &directory::Member) -> Option<Fact<SoftwareRep
     let response =
         connection.fetch(Method::GET, "/diagnostics?software", rest.client_authorization.as_deref(), "");
     serde_json::from_str(&response.await.ok()?.1).ok()
-}
-
-/// Adds each report to the status of its member.
-pub(super) fn attach(members: &mut [Member], reports: &Reports) {
-    for Member { name, status, .. } in members {
-        if let Ok(status) = status {
-            status.set_diagnostic(FIELD, json!(reports.get(name)));
-        }
-    }
 }
 
 /// The problems of the `candidate`, or else of every standby that can be promoted.

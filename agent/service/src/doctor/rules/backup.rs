@@ -1,18 +1,17 @@
 //! Rules for managed backups, and for restored copies.
 
 use super::subjects::{answering, each_member, period};
-use crate::backup::copy::Description;
 use crate::backup::target::time_text;
-use crate::doctor::facts::{Fact, Facts, MemberStatus};
+use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
 use crate::status::backup::{Report, Results};
-use serde::Deserialize as _;
+use crate::status::member::MemberStatus;
 
 const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
 const NOT_LISTED: &str = "the primary has not listed the repository yet";
 
 fn report(status: &MemberStatus) -> Option<Report> {
-    status.extensions().backup
+    status.primacy.backup.clone()
 }
 
 /// Judges the report of the member that knows the newest backup.
@@ -174,21 +173,19 @@ pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
 }
 
 pub(super) fn copies(facts: &Facts) -> Vec<Outcome> {
-    each_member(facts, |name, status| {
-        match Fact::<Vec<Description>>::deserialize(status.diagnostic("copies")) {
-            Err(_) => Outcome::skipped("its agent could not be asked"),
-            Ok(Err(reason)) => Outcome::unknown(reason),
-            Ok(Ok(copies)) if copies.is_empty() => Outcome::ok("it has no restored copy"),
-            Ok(Ok(copies)) => {
-                let names: Vec<_> = copies.iter().map(|copy| copy.name.as_str()).collect();
-                Outcome::warning(
-                    format!("restored copies use its disk space: {}", names.join(", ")),
-                    format!(
-                        "when they are no longer needed, run `primacy restore --discard {}` on {name}",
-                        names.join(" ")
-                    ),
-                )
-            }
+    each_member(facts, |name, _| match facts.reports.get(name).and_then(|report| report.copies.as_ref()) {
+        None => Outcome::skipped("its agent could not be asked"),
+        Some(Err(reason)) => Outcome::unknown(reason),
+        Some(Ok(copies)) if copies.is_empty() => Outcome::ok("it has no restored copy"),
+        Some(Ok(copies)) => {
+            let names: Vec<_> = copies.iter().map(|copy| copy.name.as_str()).collect();
+            Outcome::warning(
+                format!("restored copies use its disk space: {}", names.join(", ")),
+                format!(
+                    "when they are no longer needed, run `primacy restore --discard {}` on {name}",
+                    names.join(" ")
+                ),
+            )
         }
     })
 }

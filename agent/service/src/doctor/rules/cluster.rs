@@ -2,8 +2,9 @@
 
 use super::subjects::{NO_MEMBER, answering, same_version};
 use crate::config::{STORE, tags};
-use crate::doctor::facts::{Facts, Member, MemberStatus};
+use crate::doctor::facts::{Facts, Member};
 use crate::doctor::outcome::Outcome;
+use crate::status::member::MemberStatus;
 use crate::status::wait_reason::HAS_MORE_WAL;
 use crate::store::split;
 use primacy_postgres::Postgres;
@@ -175,13 +176,13 @@ fn member(member: &Member) -> Outcome {
             format!("PostgreSQL is not ready (state: {})", status.state),
             format!("wait if `primacy list` shows progress; otherwise {events} and its PostgreSQL log"),
         )
-    } else if status.wal().paused == Some(true) {
+    } else if status.xlog.as_ref().is_some_and(|wal| wal.paused == Some(true)) {
         Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
     } else if let Some(error) = &status.topology_error {
         Outcome::warning(error.clone(), "see /usr/share/primacy/docs/operations/topology.md")
-    } else if status.following().is_some_and(|it| it.archive) {
+    } else if status.upstream.as_ref().is_some_and(|it| it.archive) {
         Outcome::ok("restoring from the archive (nostream)")
-    } else if status.following().is_some_and(|it| it.awaits_replay) {
+    } else if status.upstream.as_ref().is_some_and(|it| it.awaits_replay) {
         Outcome::ok("replaying delayed WAL; it streams again afterwards")
     } else if is_primary(status) || is_streaming(status) {
         Outcome::ok(if is_primary(status) { status.role.replace('_', " ") } else { "streaming".to_owned() })
@@ -197,7 +198,9 @@ fn member(member: &Member) -> Outcome {
 
 pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
     let is_candidate = |status: &MemberStatus| {
-        is_streaming(status) && !tags::forbids_failover(&status.tags) && !status.watchdog_failed
+        is_streaming(status)
+            && !tags::forbids_failover(&status.tags.clone().into())
+            && !status.watchdog_failed
     };
     let candidates: Vec<_> =
         answering(facts).filter(|(_, it)| is_candidate(it)).map(|(name, _)| name).collect();
@@ -261,7 +264,7 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
         let version = member
             .status
             .clone()
-            .and_then(|status| status.extensions().version.ok_or("it does not run Primacy".to_owned()));
+            .and_then(|status| status.primacy.version.ok_or("it does not run Primacy".to_owned()));
         (member.name.as_str(), version)
     });
     let own = answering(facts).next().map(|_| ("this command", Ok(facts.version.clone())));

@@ -2,24 +2,23 @@
 
 use super::subjects::{NO_MEMBER, answering};
 use crate::doctor::crash::{CrashHandling, Reaction};
-use crate::doctor::facts::{Facts, MemberStatus};
+use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
-use serde::Deserialize as _;
+use crate::status::member::MemberStatus;
 
 const IN_PLACE: &str = "a crash of the primary under load is recovered in place";
 
-const NO_REPORT: &str =
-    "its agent does not answer /diagnostics, or is too old to report how it handles a crash";
+const NO_REPORT: &str = "its agent does not answer /diagnostics";
 
 /// A recovery in place that the operator has chosen, or that another check reports, is no finding.
 pub(super) fn crash(facts: &Facts) -> Vec<Outcome> {
     let Some((leader, primary)) = answering(facts).find(|(_, status)| status.role == "primary") else {
         return vec![without_primary(facts)];
     };
-    let Some(handling) = handling_of(primary) else {
+    let Some(handling) = handling_of(facts, leader) else {
         return vec![Outcome::skipped(NO_REPORT).about(leader)];
     };
-    if let Some(outcome) = chosen_reaction(facts, &handling) {
+    if let Some(outcome) = chosen_reaction(facts, handling) {
         return vec![outcome];
     }
     let involved = handling.electable.iter().map(String::as_str).chain([leader]);
@@ -32,12 +31,11 @@ pub(super) fn crash(facts: &Facts) -> Vec<Outcome> {
 
 /// The findings for a member that must send or receive the crashed primary's last WAL.
 fn obstacles(facts: &Facts, name: &str) -> Vec<Outcome> {
-    let status = answering(facts).find(|(other, _)| *other == name);
-    let Some(handling) = status.and_then(|(_, status)| handling_of(status)) else {
+    let Some(handling) = handling_of(facts, name) else {
         return vec![Outcome::unknown(NO_REPORT).about(name)];
     };
     let mut outcomes = Vec::new();
-    for obstacle in handling.obstacles {
+    for obstacle in &handling.obstacles {
         let message = format!(
             "{IN_PLACE}, which takes longer than a failover: the standbys cannot get its last WAL, because {}",
             obstacle.cause
@@ -51,8 +49,8 @@ fn obstacles(facts: &Facts, name: &str) -> Vec<Outcome> {
     outcomes
 }
 
-fn handling_of(status: &MemberStatus) -> Option<CrashHandling> {
-    CrashHandling::deserialize(status.diagnostic(CrashHandling::FIELD)).ok()
+fn handling_of<'a>(facts: &'a Facts, name: &str) -> Option<&'a CrashHandling> {
+    facts.reports.get(name)?.crash.as_ref()
 }
 
 fn without_primary(facts: &Facts) -> Outcome {

@@ -1,13 +1,9 @@
 //! Rules for each member's host.
 
 use super::subjects::{each_host, each_member, period};
-use crate::doctor::facts::{
-    Certificate, Competitor, Conflict, DEBIAN_FIELD, Fact, Facts, SERVED_BY_POSTGRES, Volume,
-};
+use crate::doctor::facts::{Certificate, Competitor, Conflict, Facts, SERVED_BY_POSTGRES, Volume};
 use crate::doctor::outcome::Outcome;
 use primacy_postgres::Bytes;
-use primacy_postgres::adoption::DebianCluster;
-use serde::Deserialize as _;
 
 const DAY: i64 = 86_400;
 const CERTIFICATE_CRITICAL: i64 = 7 * DAY;
@@ -116,11 +112,11 @@ fn competitor(Competitor { unit, conflict, is_running, start_conf }: &Competitor
 }
 
 pub(super) fn debian(facts: &Facts) -> Vec<Outcome> {
-    each_member(facts, |name, status| {
-        match Fact::<Vec<DebianCluster>>::deserialize(status.diagnostic(DEBIAN_FIELD)) {
-            Err(_) => Outcome::skipped("its agent could not be asked"),
-            Ok(Err(reason)) => Outcome::unknown(reason),
-            Ok(Ok(clusters)) => match clusters.first() {
+    each_member(facts, |name, _| {
+        match facts.reports.get(name).and_then(|report| report.debian_clusters.as_ref()) {
+            None => Outcome::skipped("its agent could not be asked"),
+            Some(Err(reason)) => Outcome::unknown(reason),
+            Some(Ok(clusters)) => match clusters.first() {
                 None => Outcome::ok("Debian's tools do not know its data directory"),
                 Some(cluster) if cluster.is_ending => Outcome::warning(
                     cluster.danger(),

@@ -1,11 +1,10 @@
 //! The rule for PostgreSQL's page tables and huge pages.
 
 use super::subjects::each_member;
-use crate::doctor::facts::{Fact, Facts};
+use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
 use crate::memory::ServerMemory;
 use primacy_postgres::Bytes;
-use serde::Deserialize as _;
 
 /// Bytes of page tables from which huge pages are recommended. With pages of 4 kB, 128 sessions that have each read from
 /// all over 1 GB of buffers reach it.
@@ -18,12 +17,10 @@ const LARGE_UNUSED: u64 = 1 << 30;
 const LARGE_SURPLUS: u64 = 256 << 20;
 
 pub(super) fn huge_pages(facts: &Facts) -> Vec<Outcome> {
-    each_member(facts, |_, status| {
-        match Fact::<ServerMemory>::deserialize(status.diagnostic(ServerMemory::FIELD)) {
-            Ok(Ok(memory)) => judge(&memory),
-            Ok(Err(reason)) => Outcome::unknown(format!("cannot measure PostgreSQL's memory: {reason}")),
-            Err(_) => Outcome::skipped("PostgreSQL is stopped, or its agent does not report its memory"),
-        }
+    each_member(facts, |name, _| match facts.reports.get(name).and_then(|report| report.memory.as_ref()) {
+        Some(Ok(memory)) => judge(memory),
+        Some(Err(reason)) => Outcome::unknown(format!("cannot measure PostgreSQL's memory: {reason}")),
+        None => Outcome::skipped("PostgreSQL is stopped, or its agent does not report its memory"),
     })
 }
 

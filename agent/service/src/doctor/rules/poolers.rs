@@ -4,7 +4,6 @@ use super::subjects::answering;
 use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
 use crate::status::poolers::{KeyState, Pool, SeenPooler};
-use serde::Deserialize as _;
 
 /// A longer wait for a server connection shows that a pool is too small.
 const WAIT_SECONDS_MAX: u64 = 2;
@@ -16,8 +15,8 @@ const RENEW_KEY: &str = "run `primacy token --pooler` on a member, and its comma
 pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {
     let mut leaders =
         answering(facts).filter(|(_, it)| ["primary", "standby_leader"].contains(&it.role.as_str()));
-    let Some((_, leader)) = leaders.next() else { return vec![Outcome::unknown("no leader answered")] };
-    let poolers = Vec::<SeenPooler>::deserialize(leader.diagnostic(SeenPooler::FIELD)).unwrap_or_default();
+    let Some((leader, _)) = leaders.next() else { return vec![Outcome::unknown("no leader answered")] };
+    let poolers = facts.reports.get(leader).map(|report| report.poolers.as_slice()).unwrap_or_default();
     if poolers.is_empty() {
         return vec![Outcome::skipped("no proxy reports a pooler")];
     }

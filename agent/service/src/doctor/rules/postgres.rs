@@ -1,10 +1,11 @@
 //! Rules for each member's PostgreSQL.
 
 use super::subjects::{answering, each_member, period, same_version};
-use crate::doctor::facts::{Fact, Facts, MemberStatus};
+use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
-use crate::doctor::software::{FIELD, databases, indexes_to_rebuild, problems};
-use primacy_postgres::{LibraryState, SoftwareReport};
+use crate::doctor::software::{databases, indexes_to_rebuild, problems};
+use crate::status::member::MemberStatus;
+use primacy_postgres::LibraryState;
 
 const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
 
@@ -46,11 +47,8 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
-        if let Some(role) = status
-            .extensions()
-            .archiving
-            .and_then(|it| it.recorded_in_role)
-            .filter(|_| status.role == "primary")
+        if status.role == "primary"
+            && let Some(role) = status.primacy.archiving.as_ref().and_then(|it| it.recorded_in_role.as_ref())
         {
             return Outcome::warning(
                 "this database was archived before, but archive_mode is now off or archive_command discards the WAL, so new \
@@ -91,7 +89,7 @@ pub(super) fn unarchived(facts: &Facts) -> Vec<Outcome> {
             return Outcome::skipped("it is not a primary that archives");
         }
         let seconds =
-            status.extensions().archiving.and_then(|it| it.unarchived_seconds.zip(it.timeout_seconds));
+            status.primacy.archiving.as_ref().and_then(|it| it.unarchived_seconds.zip(it.timeout_seconds));
         let Some((age, timeout)) = seconds else {
             return if_running(
                 status,
@@ -186,25 +184,22 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
 }
 
 pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
-    let report = |status: &MemberStatus| {
-        serde_json::from_value::<Fact<SoftwareReport>>(status.diagnostic(FIELD).clone()).ok()
-    };
     let primary = answering(facts)
         .find(|(_, status)| super::cluster::is_primary(status))
-        .and_then(|(_, it)| report(it)?.ok());
-    each_member(facts, |_, status| {
-        let own = match report(status) {
+        .and_then(|(name, _)| facts.software.get(name)?.as_ref().ok());
+    each_member(facts, |name, status| {
+        let own = match facts.software.get(name) {
             Some(Ok(own)) => own,
             Some(Err(reason)) => return if_running(status, Outcome::unknown(reason)),
             None => {
                 return if_running(status, Outcome::skipped("its agent could not be asked"));
             }
         };
-        let found = problems(&own, primary.as_ref());
+        let found = problems(own, primary);
         // The standbys have the same indexes.
         if !own.indexes_to_rebuild.is_empty() && (super::cluster::is_primary(status) || primary.is_none()) {
             Outcome::warning(
-                [indexes_to_rebuild(&own)].into_iter().chain(found).collect::<Vec<_>>().join("; "),
+                [indexes_to_rebuild(own)].into_iter().chain(found).collect::<Vec<_>>().join("; "),
                 "run REINDEX INDEX CONCURRENTLY for each one, or `reindexdb --concurrently DATABASE` (/usr/share/primacy/docs/operations/upgrades.md#collations)",
             )
         } else if !found.is_empty() {

@@ -8,27 +8,26 @@ use crate::doctor::outcome::Outcome;
 use crate::doctor::sites::SiteFacts;
 use primacy_core::Name;
 use primacy_core::policy::sites::{Cluster, CrossSite, Weakness};
-use serde::Deserialize as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE: &str = "/usr/share/primacy/docs/operations/sites.md";
 
 pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
-    let found = answering(facts)
-        .find_map(|(_, status)| SiteFacts::deserialize(status.diagnostic(SiteFacts::FIELD)).ok());
-    let Some(stored) = found else {
-        return vec![match (&facts.leader, answering(facts).next()) {
-            (Err(reason), _) => Outcome::unknown(reason),
-            (Ok(_), None) => Outcome::unknown(NO_MEMBER),
-            (Ok(_), Some(_)) => Outcome::skipped("the dynamic configuration is missing or invalid"),
-        }];
+    if let Err(reason) = &facts.leader {
+        return vec![Outcome::unknown(reason)];
+    }
+    if answering(facts).next().is_none() {
+        return vec![Outcome::unknown(NO_MEMBER)];
+    }
+    let Some(stored) = &facts.sites else {
+        return vec![Outcome::skipped("the dynamic configuration is missing or invalid")];
     };
     let voters = voters(facts);
     let members = facts.members.iter().map(|member| Name::from(member.name.as_str()));
     let hosts: BTreeSet<Name> = members.chain(voters.keys().cloned()).collect();
     let names: BTreeSet<&str> = hosts.iter().filter_map(|name| stored.sites.of(name)).collect();
     if names.is_empty() {
-        return vec![without_sites(&stored)];
+        return vec![without_sites(stored)];
     }
     let unplaced = hosts.iter().filter(|name| stored.sites.of(name).is_none());
     let mut outcomes: Vec<Outcome> = unplaced

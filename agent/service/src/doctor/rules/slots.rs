@@ -1,8 +1,9 @@
 //! Rules for what a failover does not carry over: replication slots without a copy, and unlogged tables.
 
 use super::subjects::answering;
-use crate::doctor::facts::{Facts, MemberStatus};
+use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
+use crate::status::member::MemberStatus;
 
 /// Only a primary knows its slots and tables.
 fn unless_leaderless(facts: &Facts, findings: Vec<Outcome>, passed: &str) -> Vec<Outcome> {

@@ -1,7 +1,8 @@
 //! Applies a rule to each member, host or etcd member. A subject whose fact is missing yields an unknown outcome.
 
-use crate::doctor::facts::{EtcdMetrics, Fact, Facts, HostReport, MemberStatus};
+use crate::doctor::facts::{EtcdMetrics, Fact, Facts, HostReport};
 use crate::doctor::outcome::Outcome;
+use crate::status::member::MemberStatus;
 use std::collections::BTreeMap;
 
 pub(super) const NO_MEMBER: &str = "no member answered";

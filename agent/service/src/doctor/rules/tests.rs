@@ -3,7 +3,9 @@
 use super::{CHECKS, Skip, judge};
 use crate::doctor::facts::*;
 use crate::doctor::outcome::{Outcome, Verdict};
+use crate::status::member::{Archive, Checksums, MemberStatus};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DAY: i64 = 86_400;
@@ -85,6 +87,9 @@ fn healthy() -> Facts {
         leader: Ok(Some("a".to_owned())),
         config: Ok(ClusterConfig { is_synchronous: true, maintenance: None, timing, longer_timings }),
         members: vec![member("a", "primary"), member("b", "replica")],
+        reports: BTreeMap::new(),
+        software: BTreeMap::new(),
+        sites: None,
         hosts: vec![host("a"), host("b")],
         witnesses: Vec::new(),
         servers: None,
@@ -115,6 +120,14 @@ fn findings(change: impl FnOnce(&mut Facts)) -> String {
 
 fn status(facts: &mut Facts, index: usize) -> &mut MemberStatus {
     facts.members[index].status.as_mut().expect("a status")
+}
+
+fn member_report(facts: &mut Facts, index: usize) -> &mut MemberReport {
+    facts.reports.entry(facts.members[index].name.clone()).or_default()
+}
+
+fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).expect("a valid field")
 }
 
 fn report(facts: &mut Facts) -> &mut HostReport {
@@ -158,8 +171,8 @@ fn commits_may_wait_a_minute_longer_than_archive_timeout() {
     let waited = |age: u64, timeout: u64| {
         findings(|facts| {
             status(facts, 0).archive = Some(Archive::default());
-            status(facts, 0).primacy["archiving"] =
-                json!({"unarchived_seconds": age, "timeout_seconds": timeout});
+            status(facts, 0).primacy.archiving =
+                parse(json!({"unarchived_seconds": age, "timeout_seconds": timeout}));
         })
     };
     assert_eq!([waited(60, 0), waited(360, 300)], [""; 2]);
@@ -278,7 +291,10 @@ fn member_problems_are_found() {
     assert_eq!(findings(|it| status(it, 1).needs_operator = text()), "CRITICAL cluster.members");
     assert_eq!(findings(|it| status(it, 0).waits = text()), "CRITICAL cluster.members");
     assert_eq!(findings(|it| status(it, 1).role = "primary".into()), "CRITICAL cluster.leader");
-    assert_eq!(findings(|it| status(it, 1).tags = json!({"nofailover": true})), "WARNING cluster.redundancy");
+    assert_eq!(
+        findings(|it| status(it, 1).tags = parse(json!({"nofailover": true}))),
+        "WARNING cluster.redundancy"
+    );
     assert_eq!(
         findings(|it| status(it, 1).replication_state = None),
         "WARNING cluster.members, WARNING cluster.redundancy"
@@ -452,7 +468,9 @@ fn a_gap_or_damage_is_critical_until_a_backup_has_followed() {
     let with = |mut report: serde_json::Value| {
         report["is_checked"] = json!(true);
         report["newest"] = json!(NOW);
-        findings(|facts| (0..2).for_each(|member| status(facts, member).primacy["backup"] = report.clone()))
+        findings(|facts| {
+            (0..2).for_each(|member| status(facts, member).primacy.backup = parse(report.clone()))
+        })
     };
     assert_eq!(with(json!({"gap": "a segment is missing"})), "CRITICAL backup.recoverable");
     assert_eq!(with(json!({"other_writer": "timeline 130"})), "CRITICAL backup.history");
@@ -469,9 +487,9 @@ fn a_gap_or_damage_is_critical_until_a_backup_has_followed() {
 fn backups_are_judged_by_the_member_that_knows_the_newest() {
     let with = |own: serde_json::Value| {
         findings(|facts| {
-            status(facts, 0).primacy["backup"] =
-                json!({"is_checked": true, "newest": NOW - 9 * DAY, "is_overdue": true});
-            status(facts, 1).primacy["backup"] = own;
+            status(facts, 0).primacy.backup =
+                parse(json!({"is_checked": true, "newest": NOW - 9 * DAY, "is_overdue": true}));
+            status(facts, 1).primacy.backup = parse(own);
         })
     };
     assert_eq!(with(json!({"is_checked": true, "newest": NOW})), "");
@@ -480,7 +498,7 @@ fn backups_are_judged_by_the_member_that_knows_the_newest() {
     let all = json!({"newest": NOW, "repository_error": "gone", "backups": failed, "verifications": failed});
     assert_eq!(with(all), "CRITICAL backup.repository, WARNING backup.results, CRITICAL backup.verification");
     assert_eq!(
-        findings(|facts| status(facts, 1).set_diagnostic("copies", json!({"Ok": [{"name": "1"}]}))),
+        findings(|facts| member_report(facts, 1).copies = parse(json!({"Ok": [{"name": "1"}]}))),
         "WARNING backup.copies"
     );
 }
@@ -544,7 +562,7 @@ fn a_version_that_differs_from_the_primarys_is_a_finding() {
     let with_standby = |version: &str| {
         findings(|facts| {
             for (index, version) in ["2.36", version].into_iter().enumerate() {
-                status(facts, index).set_diagnostic("software", json!({"Ok": {"problems": {}, "versions": {"collation de_DE": version}, "unchecked": []}}));
+                facts.software.insert(facts.members[index].name.clone(), parse(json!({"Ok": {"problems": {}, "versions": {"collation de_DE": version}, "unchecked": []}})));
             }
         })
     };
@@ -555,8 +573,10 @@ fn a_version_that_differs_from_the_primarys_is_a_finding() {
 fn large_page_tables_need_huge_pages() {
     let with = |tables: u64, uses_huge_pages: bool, page: u64| {
         after(|facts| {
-            status(facts, 0).set_diagnostic("memory", json!({"Ok": {"processes": 200, "page_table_bytes": tables,
-                "shared_bytes": 3 * GB + 1, "uses_huge_pages": uses_huge_pages, "huge_page_bytes": page, "huge_pages_taken": 100}}));
+            member_report(facts, 0).memory = parse(
+                json!({"Ok": {"processes": 200, "page_table_bytes": tables,
+                "shared_bytes": 3 * GB + 1, "uses_huge_pages": uses_huge_pages, "huge_page_bytes": page, "huge_pages_taken": 100}}),
+            );
         })
     };
     let remedy = with(GB, false, 2 << 20).remove(0).remedy.expect("a remedy");
@@ -574,7 +594,7 @@ fn unused_huge_pages_are_a_finding() {
     let with = |unused: u64| {
         let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": true,
             "huge_page_bytes": 2 << 20, "huge_pages_taken": 520, "huge_pages_unused": unused});
-        after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})))
+        after(|facts| member_report(facts, 0).memory = parse(json!({"Ok": memory})))
     };
     assert_eq!(with(511), []);
     let remedy = with(512).remove(0).remedy.expect("a remedy");
@@ -585,7 +605,7 @@ fn unused_huge_pages_are_a_finding() {
 fn pages_that_postgres_does_not_take_can_be_released() {
     let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": false,
         "huge_page_bytes": 2 << 20, "huge_pages_taken": 0, "huge_pages_unused": 513});
-    let mut findings = after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})));
+    let mut findings = after(|facts| member_report(facts, 0).memory = parse(json!({"Ok": memory})));
     let remedy = findings.remove(0).remedy.expect("a remedy");
     assert!(remedy.contains("vm.nr_hugepages=0`") && remedy.contains("vm.nr_hugepages=513 "), "{remedy}");
 }
@@ -595,7 +615,7 @@ fn a_reservation_that_is_too_small_is_a_finding() {
     let with = |surplus: u64| {
         let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": true,
             "huge_page_bytes": 2 << 20, "huge_pages_taken": 520, "huge_pages_surplus": surplus});
-        after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})))
+        after(|facts| member_report(facts, 0).memory = parse(json!({"Ok": memory})))
     };
     assert_eq!(with(127), []);
     let remedy = with(128).remove(0).remedy.expect("a remedy");
@@ -607,7 +627,7 @@ fn crash_outcomes(handling: serde_json::Value, change: impl FnOnce(&mut Facts)) 
     let mut facts = healthy();
     facts.members.push(member("c", "replica"));
     for index in 0..3 {
-        status(&mut facts, index).set_diagnostic("crash", handling.clone());
+        member_report(&mut facts, index).crash = parse(handling.clone());
     }
     change(&mut facts);
     judge(&facts, &[]).into_iter().filter(|outcome| outcome.id == "cluster.crash").collect()
@@ -644,7 +664,7 @@ fn only_the_standbys_in_the_quorum_count_for_a_crash() {
         facts.members.push(member("d", "replica"));
         let mut handling = unobstructed(&["b", "c"]);
         handling["obstacles"] = json!([{"cause": "no password", "remedy": "set one"}]);
-        status(facts, 3).set_diagnostic("crash", handling);
+        member_report(facts, 3).crash = parse(handling);
     });
     assert!(with_other[0].message.contains("causes a failover"), "{with_other:?}");
 }
@@ -656,7 +676,7 @@ fn a_failover_is_not_promised_in_maintenance_mode_or_without_a_standbys_report()
     });
     assert!(paused[0].message.contains("maintenance mode"), "{paused:?}");
     let refused = crash_outcomes(unobstructed(&["b", "c"]), |facts| {
-        status(facts, 2).set_diagnostic("crash", json!(null));
+        member_report(facts, 2).crash = parse(json!(null));
     });
     assert_eq!(refused.iter().map(|outcome| outcome.status).collect::<Vec<_>>(), [Verdict::Unknown]);
 }
