@@ -7,6 +7,7 @@ use primacy_core::event::RecoveryReason;
 use primacy_core::inquiry::{Answer, Inventory};
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::crash::SAVING_MIN;
+use primacy_core::store::Record;
 use primacy_core::successor::Candidacy;
 use primacy_core::{Command, Event, Input, Lsn};
 
@@ -158,6 +159,17 @@ fn an_exit_after_a_crash_recovers_and_waits_for_a_standby() {
         }
         assert_eq!(a.op(), Some(&Op::Checkpoint));
     }
+}
+
+#[test]
+fn an_exit_after_a_crash_recovers_while_an_unconfirmed_heartbeat_lists_a_standby() {
+    let mut a = Host::primary_of(&[]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
+    a.observe(writable(at(2, 200), &[("b", 200)]));
+    assert!(a.take_heartbeat().put().contains(&Record::Quorum(quorum_record(2, "a", &["b"]))));
+    a.observe(crash_at(200));
+    a.command(Command::Shutdown);
+    assert_eq!((a.role(), a.op()), ("primary", Some(&Op::StartInPlace)));
 }
 
 #[test]

@@ -135,6 +135,19 @@ fn extra_seed(seed: u64, biased: bool) -> Option<u64> {
         .or(plan::biased_seed(seed).filter(|_| biased))
 }
 
+/// The seeds of other kinds that are run after `seed`. A driver runs only the default ones.
+fn added_seeds(seed: u64, engine: Engine, biased: bool) -> Vec<u64> {
+    let mut added = Vec::new();
+    if engine == Engine::World {
+        added.extend(extra_seed(seed, biased));
+        added.extend(plan::site_seed(seed));
+    }
+    if seed < plan::WIDE_SEEDS.start && seed % 4 == 3 {
+        added.push(plan::default_seed(seed / 4));
+    }
+    added
+}
+
 /// Runs the seeds on all cores, and prints the progress.
 fn run_all(subject: &Subject, seeds: &Range<u64>) -> Tally {
     let (started, count) = (Instant::now(), seeds.end - seeds.start);
@@ -142,11 +155,7 @@ fn run_all(subject: &Subject, seeds: &Range<u64>) -> Tally {
     let next = || remaining.lock().expect("another worker panicked").next();
     on_all_cores(|| {
         while let Some(base) = next() {
-            let default =
-                (base < plan::WIDE_SEEDS.start && base % 4 == 3).then(|| plan::default_seed(base / 4));
-            let extra = extra_seed(base, true).filter(|_| subject.engine == Engine::World);
-            let sites = plan::site_seed(base).filter(|_| subject.engine == Engine::World);
-            for seed in [base].into_iter().chain(extra).chain(default).chain(sites) {
+            for seed in [base].into_iter().chain(added_seeds(base, subject.engine, true)) {
                 let (plan, outcome) = subject.run_seed(seed, false);
                 let (tally, last_report) = &mut *shared.lock().expect("another worker panicked");
                 tally.add(seed, &plan, outcome);
@@ -178,7 +187,7 @@ pub(crate) fn find_first(seeds: Range<u64>, length_ms: u64, biased: bool) -> Res
             }
             let run = |seed| (seed, Engine::World.run_seed(seed, length_ms, false).1);
             let (mut ran, mut outcome) = run(seed);
-            for extra in extra_seed(seed, biased).into_iter().chain(plan::site_seed(seed)) {
+            for extra in added_seeds(seed, Engine::World, biased) {
                 if outcome.violation.is_some() {
                     break;
                 }

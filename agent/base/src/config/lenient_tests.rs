@@ -83,14 +83,14 @@ fn variables_set_the_keys() {
             ("LOG_FORMAT", "message, levelname: level"),
             ("LOG_STATIC_FIELDS", "b: x"),
             ("POSTGRESQL_BIN_POSTGRES", "edb-postgres"),
-            ("REPLICATION_SSLPASSWORD", "secret"),
+            ("REPLICATION_SSLPASSWORD", "hunter2"),
             ("RESTAPI_SERVER_TOKENS", "ProductOnly"),
         ],
     );
     assert!(
         settings.ignored.is_empty()
             && settings.warnings.is_empty()
-            && !format!("{settings:?}").contains("secret")
+            && !format!("{settings:?}").contains("hunter2")
     );
     let Settings { store, log, postgres, rest, .. } = settings;
     assert_eq!(
