@@ -87,6 +87,10 @@ impl Key {
         Key { has_variable: true, ..self }
     }
 
+    pub(super) fn expects(self, shape: Shape) -> Key {
+        Key { kind: Kind::Used(shape), ..self }
+    }
+
     pub(super) fn formerly(self, variable: &'static str) -> Key {
         Key { former_variable: Some(variable), ..self }
     }

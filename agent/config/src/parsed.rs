@@ -52,16 +52,17 @@ impl Parsed {
             // as in a file.
             file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
         }
-        add_defaults(&mut file.bootstrap.dcs.postgresql.parameters, &file.postgresql.default_parameters);
+        let defaults: Option<raw::Parameters> = read(&file.postgresql.default_parameters.to_string())?;
+        add_defaults(&mut file.bootstrap.dcs.postgresql.parameters, defaults.unwrap_or_default());
         Ok(Parsed { file, document, written, ignored, unknown, unknown_as_written })
     }
 }
 
 /// Adds the member's `defaults` that the cluster's `parameters` do not set. PostgreSQL ignores the case of names.
-fn add_defaults(parameters: &mut raw::Parameters, defaults: &raw::Parameters) {
+fn add_defaults(parameters: &mut raw::Parameters, defaults: raw::Parameters) {
     for (name, value) in defaults {
-        if !parameters.iter().any(|(set, value)| set.eq_ignore_ascii_case(name) && value.is_some()) {
-            parameters.insert(name.to_ascii_lowercase(), value.clone());
+        if !parameters.iter().any(|(set, value)| set.eq_ignore_ascii_case(&name) && value.is_some()) {
+            parameters.insert(name.to_ascii_lowercase(), value);
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Each key is declared here, in a row of the form `Type.property(): key, key = default;`. The row yields a field, a method
 //! that returns the value or else the default, and an entry in the [table](super::known::all). `env` gives the keys environment
-//! variables, and `reload` overrides the reload class of the section.
+//! variables, and `reload` overrides the reload class of the section. `expects` checks the type of a key that is read as JSON, so that
+//! YAML's booleans and numbers are not taken as they are spelled.
 
 #![allow(
     missing_docs,
@@ -76,7 +77,7 @@ sections! {
         pub Log.reload(Agent): log;
         pub Bootstrap.reload(Agent): bootstrap;
         pub Postgresql: postgresql;
-        pub Text.env().reload(Agent): site;
+        pub Lenient.expects(Shape::Text).env().reload(Agent): site;
         pub Lenient.reload(Agent): proxy;
         Ignored: thread_pool_size, thread_stack_size;
         Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
@@ -128,7 +129,8 @@ sections! {
         pub OptionalPgBouncer: pgbouncer;
         pub Aside: aside;
         // A restore command may wait long for a remote backup server.
-        pub Text: restore_stall_timeout = "10min", suspend_timeout = "30s", pooler_key_file;
+        pub Text: restore_stall_timeout = "10min", suspend_timeout = "30s";
+        pub Lenient.expects(Shape::Text): pooler_key_file;
         pub Count: disk_reserve_mb = 0;
         pub Flag: require_proxy_source = false, forward_postgres_log = false;
         pub BackupSecrets: backup_secrets;
@@ -287,7 +289,7 @@ macro_rules! postgresql_sections {
             pub Lenient.reload(Agent): rewind, pg_ctl_timeout, krbsrvname;
             pub Lenient: use_unix_socket, use_unix_socket_repl;
             pub Lenient: remove_data_directory_on_rewind_failure, remove_data_directory_on_diverged_timelines;
-            pub CommaList.reload(Agent): create_replica_methods, create_replica_method;
+            pub Lenient.expects(Shape::Hosts).reload(Agent): create_replica_methods, create_replica_method;
         }
     )*}};
 }
@@ -322,7 +324,7 @@ postgresql_sections! {
         pub Text.env().reload(Agent): proxy_address;
         pub Lenient.env().reload(Agent): pgpass;
         pub Authentication.reload(Agent): authentication;
-        pub TextMap.reload(Postgres): default_parameters;
+        pub Lenient.expects(Shape::Settings).reload(Postgres): default_parameters;
         Ignored: use_slots;
     }
 }

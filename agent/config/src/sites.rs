@@ -3,6 +3,7 @@
 use super::errors::Errors;
 use super::raw;
 use primacy_core::policy::sites::CrossSite;
+use serde_json::Value;
 
 /// The longest name of a site, in bytes.
 const NAME_BYTES_MAX: usize = 128;
@@ -24,12 +25,17 @@ pub fn check_name(name: &str) -> Result<(), String> {
 
 /// The member's site.
 pub fn site(file: &raw::File, errors: &mut Errors) -> Option<String> {
-    let name = file.site.as_deref().filter(|name| !name.is_empty())?;
-    if let Err(why) = check_name(name) {
+    let name = match &file.site {
+        Value::Null => return None,
+        Value::String(text) if text.is_empty() => return None,
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    if let Err(why) = check_name(&name) {
         errors.push(format!("site: {why}"));
         return None;
     }
-    Some(name.to_owned())
+    Some(name)
 }
 
 /// The mode that `synchronous_cross_site` names.
@@ -49,7 +55,7 @@ pub fn cross_site(dcs: &raw::Dcs, errors: &mut Errors) -> CrossSite {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     fn site(given: &Value, errors: &mut Errors) -> Option<String> {
         super::site(&crate::yaml::read(&json!({"site": given}).to_string()).expect("a file"), errors)

@@ -126,3 +126,14 @@ fn a_quoted_flag_has_the_value_of_an_unquoted_one() {
     );
     assert!(with("primacy.forward_postgres_log", json!("on")).forwards_postgres_log);
 }
+
+#[test]
+fn some_keys_take_the_value_of_a_scalar_instead_of_its_spelling() {
+    let file = "{scope: s, name: n, site: 1.10, restapi: {listen: localhost}, etcd3: {host: 'a:1'}, primacy: {pooler_key_file: off}, \
+                postgresql: {listen: localhost, data_dir: /d, create_replica_methods: false, default_parameters: {work_mem: 65_536}}}";
+    let settings = Settings::parse(file).expect("valid");
+    assert_eq!(settings.site.as_deref(), Some("1.1"));
+    assert_eq!(settings.pooler_key_file, None);
+    assert_eq!(settings.methods.replica, [super::Method::basebackup()]);
+    assert_eq!(settings.postgres.parameters["work_mem"], "65536");
+}

@@ -211,9 +211,9 @@ impl Methods {
 }
 
 /// The names in a list of methods, which may also be one comma-separated string.
-fn method_names(list: &raw::OneOrMany) -> Vec<String> {
-    let texts = list.clone().list();
-    let names = texts.iter().flat_map(|text| text.split(',')).map(str::trim);
+fn method_names(list: &Value) -> Vec<String> {
+    let items = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
+    let names = items.iter().filter_map(Value::as_str).flat_map(|text| text.split(',')).map(str::trim);
     names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
@@ -227,11 +227,12 @@ pub(super) fn config(file: &raw::File, document: &Value, errors: &mut Errors) ->
         .collect();
     let own = &file.postgresql;
     let shared = &file.bootstrap.dcs.postgresql;
-    let lists = [
-        own.create_replica_methods.as_ref().or(shared.create_replica_methods.as_ref()),
-        own.create_replica_method.as_ref().or(shared.create_replica_method.as_ref()),
+    let keys = [
+        (&own.create_replica_methods, &shared.create_replica_methods),
+        (&own.create_replica_method, &shared.create_replica_method),
     ];
-    let names = lists.into_iter().flatten().map(method_names).find(|names| !names.is_empty());
+    let lists = keys.map(|(own, shared)| method_names(if own.is_null() { shared } else { own }));
+    let names = lists.into_iter().find(|names| !names.is_empty());
     // Other keys would make a change of `listen` look like a change of the methods, and keep passwords in debug output.
     sections.retain(|key, value| value.is_object() && key != "authentication");
     let name = file.bootstrap.method();

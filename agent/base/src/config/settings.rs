@@ -306,7 +306,7 @@ fn build(
         warming_rate,
         backup,
         forwards_postgres_log: file.primacy.forward_postgres_log(),
-        pooler_key_file: file.primacy.pooler_key_file.map(PathBuf::from),
+        pooler_key_file: file.primacy.pooler_key_file.as_str().map(PathBuf::from),
         backup_secrets: backup::secrets(file.primacy.backup_secrets),
         loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),

@@ -33,7 +33,7 @@ pub fn require_supported(contents: &Contents, view: &View) -> Result<(), String>
     }
     Err(format!(
         "the agent of {} is older than release {OLDEST}; upgrade all members to {OLDEST} first, or stop all agents before you \
-         start this release",
+         start this release. An agent counts until `ttl` has passed since it stopped",
         older.join(", ")
     ))
 }
