@@ -246,6 +246,22 @@ fn same_agent_resumes_first_epoch() {
 }
 
 #[test]
+fn own_late_heartbeat_is_not_taken_for_the_claim_that_resumes() {
+    let mut a = Host::empty("a");
+    a.input(Input::Guard(Guard::Idle));
+    a.settle_until("promoting");
+    a.wake_at(a.kill_deadline());
+    let kill = a.take_operation();
+    a.complete(&kill);
+    a.settle_until("claiming");
+    a.take_claim();
+    a.take_events();
+    let stored = LeaseRecord::clone(a.store.lease.as_ref().expect("a lease record"));
+    a.write_watched([Record::Lease(LeaseRecord { ttl: stored.ttl + secs(1), ..stored })]);
+    assert_eq!((a.take_events(), a.node.lease()), (vec![], None));
+}
+
+#[test]
 fn resume_needs_fresh_view() {
     let data_dir = Instance::Stopped { data: data(at(1, 50)), clean: false, signal: false };
     let mut a = Host::new(config("a"), persistent_state("a", &[1]), unactivated_store("a", 1), data_dir);

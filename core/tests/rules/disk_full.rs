@@ -5,7 +5,7 @@ use primacy_core::instance::{Instance, Op};
 use primacy_core::output::Reply;
 use primacy_core::policy::disk_space::Level;
 use primacy_core::store::{Member, Record};
-use primacy_core::{Command, Conditions, Event, Input, Span, Timer};
+use primacy_core::{ClusterFacts, Command, Conditions, Epoch, Event, Guard, Input, Span, Timer};
 
 /// Reports a probe of primary `a` with these streaming standbys.
 fn probe(a: &mut Host, followers: &[(&str, u64)]) {
@@ -180,4 +180,29 @@ fn an_exhausted_standby_is_stopped_until_an_election_needs_it() {
     assert!(matches!(b.take_replies()[..], [(_, Reply::NotStarted(_))]));
     b.wake_at(b.now + b.node.config().ttl.times(2));
     assert_eq!(b.op(), Some(&Op::StartStandby));
+}
+
+#[test]
+fn standby_leader_that_could_not_release_its_lease_repeats_the_handover_without_a_delay() {
+    let mut store = store_led_by_a(2);
+    write(&mut store, [Record::Quorum(quorum_record(0, "a", &["b"]))]);
+    let mut a = Host::new(config("a"), persistent_state("a", &[1, 2]), store, in_recovery(at(2, 200)));
+    a.node = a.node.clone().with_cluster(ClusterFacts { standby_cluster: true, ..ClusterFacts::default() });
+    a.input(Input::Guard(Guard::Idle));
+    a.complete_startup();
+    a.settle();
+    a.fill_disk();
+    a.observe(a.postgres.clone());
+    assert!(a.take_events().contains(&Event::DiskFull { to: "b".into() }));
+    while a.node.lease().is_some() {
+        a.wake_at(a.now + ms(500));
+        for request in std::mem::take(&mut a.requests) {
+            a.time_out(&request);
+        }
+    }
+    a.wake_at(a.now + secs(2));
+    a.settle();
+    let events = a.take_events();
+    assert!(events.contains(&Event::Resumed { epoch: Epoch(2) }), "{events:?}");
+    assert!(events.contains(&Event::DiskFull { to: "b".into() }), "{events:?}");
 }

@@ -321,3 +321,13 @@ fn required_grantor_knows_leader_is_current() {
         assert_eq!(b.node.is_leader_current(b.now + secs(3)), certain, "{acks} {pledged}");
     }
 }
+
+#[test]
+fn leader_that_may_have_been_replaced_drops_its_lease_when_a_rollback_is_reported() {
+    for (silence, keeps_lease) in [(Span::ZERO, true), (SUSPECT_AFTER, false)] {
+        let mut a = early_failover_primary(1);
+        a.advance(silence);
+        a.write_watched([Record::Epoch(epoch_record(3, "", None))]);
+        assert_eq!(a.node.lease().is_some(), keeps_lease);
+    }
+}
