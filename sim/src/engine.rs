@@ -53,45 +53,11 @@ impl Engine {
         (plan, outcome)
     }
 
-    /// Runs a saved plan like [`Engine::run`], and then without the seed's further faults, and without its settings. Those change with
-    /// the simulator, and can hide the sequence for which the plan was saved. Returns the first outcome with a violation, or else the
-    /// first one.
-    pub fn replay(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.first_failure(seed, self.variants(seed, plan, with_trace))
-    }
-
-    /// Records the run of [`Engine::replay`] for a picture.
+    /// Runs a plan and records it for a picture.
     pub fn record(self, seed: u64, plan: &Plan) -> Recording {
-        let mut runs = self.variants(seed, plan, false);
-        for run in &mut runs {
-            run.recording = Some(Recording::default());
-        }
-        self.first_failure(seed, runs).recording.unwrap_or_default()
-    }
-
-    fn variants(self, seed: u64, plan: &Plan, with_trace: bool) -> Vec<Run> {
-        let mut runs = vec![self.seeded_run(seed, plan, with_trace)];
-        if !DEFAULT_SEEDS.contains(&seed) {
-            let plain = self.new_run(seed, plan, with_trace);
-            runs.extend(plain.with_cascade(seed));
-            if Reconfiguration::applies_to(seed) {
-                runs.push(plain.clone().with_config_changes(seed));
-            }
-            runs.push(plain);
-        }
-        runs
-    }
-
-    fn first_failure(self, seed: u64, runs: Vec<Run>) -> Outcome {
-        let mut passed = None;
-        for run in runs {
-            let outcome = self.finish(seed, run);
-            if outcome.violation.is_some() {
-                return outcome;
-            }
-            passed.get_or_insert(outcome);
-        }
-        passed.expect("a plan has at least one run")
+        let mut run = self.seeded_run(seed, plan, false);
+        run.recording = Some(Recording::default());
+        self.finish(seed, run).recording.unwrap_or_default()
     }
 
     /// Runs a plan with configuration changes, for any seed.

@@ -24,7 +24,7 @@ pub struct SavedPlan {
 impl SavedPlan {
     /// Replays the plan and returns its violation, if it still has one.
     pub fn run(&self) -> Option<Violation> {
-        self.engine.replay(self.seed, &self.plan, false).violation
+        self.engine.run(self.seed, &self.plan, false).violation
     }
 
     /// Reads a saved plan.

@@ -66,7 +66,7 @@ pub(crate) fn report_first(file: &Path) -> Result<()> {
 pub(crate) fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
     let saved = find_saved(file)?;
     println!("seed    {}\nplan    {}\nfailed  {}", saved.seed, saved.plan.settings, saved.why);
-    let outcome = saved.engine.replay(saved.seed, &saved.plan, true);
+    let outcome = saved.engine.run(saved.seed, &saved.plan, true);
     print!("{}", outcome.trace);
     if let Some(path) = picture {
         let replay = format!("{} replay {}", checkout::program(), file.display());
