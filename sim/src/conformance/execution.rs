@@ -79,6 +79,7 @@ impl Execution {
             model.wal[m] = projection::wal(host);
             (model.standbys[m], model.needed[m]) = projection::setting(world, &host.postgres.acks);
             (this.seen[m].upstream, model.follows[m]) = projection::follows(host);
+            this.seen[m].is_suspended = host.suspended;
             this.seen[m].directory = projection::data(host).map(|_| host.saved.copy);
         }
         let has_lost_wal = world.record.forgetful || !model.wal_invariant();

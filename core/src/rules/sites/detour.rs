@@ -41,8 +41,22 @@ impl Home<'_> {
             Some(Step::Server(next)) => Some(Step::Server(next)),
             // Commits under the new setting would wait for the same WAL.
             _ if !wanted.is_backed(has_all) => None,
-            Some(Step::Store(_)) | None => direct,
+            Some(Step::Store(_)) | None => self.extend(current, stored, wanted, has_all).or(direct),
         }
+    }
+
+    /// Lists the new standbys at the present count. They can then stand in for a listed one that lags while the count falls.
+    fn extend(
+        &self,
+        current: &SyncStandbys,
+        stored: &Quorum,
+        wanted: &Quorum,
+        has_all: &dyn Fn(&Name) -> bool,
+    ) -> Option<Step> {
+        let mut next = stored.clone();
+        next.members.extend(wanted.members.clone());
+        let is_usable = self.survives_loss(&next) && is_safe(current, &next) && next.is_backed(has_all);
+        if next != *stored && is_usable { Some(Step::Store(next)) } else { None }
     }
 
     /// The next step towards the lower count of `wanted`, with those of its members that are listed already. If they are too few,

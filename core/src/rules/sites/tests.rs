@@ -65,13 +65,17 @@ fn a_lagging_remote_standby_does_not_replace_a_local_one() {
 
 /// Takes all steps from `from` to `to`, checks that each is safe, and returns whether every record survived the loss of the site.
 fn keeps_rule(from: &Quorum, to: &Quorum) -> bool {
+    keeps_rule_with(from, to, &|_| true)
+}
+
+fn keeps_rule_with(from: &Quorum, to: &Quorum, has_all: &dyn Fn(&crate::Name) -> bool) -> bool {
     let sites = sites(CrossSite::PreferRemote);
     let home = Home::of(&sites, &"a1".into()).unwrap();
     let mut current: SyncStandbys = from.sync_standbys();
     let mut stored = from.clone();
     let mut has_survived = true;
     for _ in 0..9 {
-        match home.next_step(&current, &stored, to, &|_| true) {
+        match home.next_step(&current, &stored, to, has_all) {
             Some(Step::Server(next)) => {
                 assert!(
                     is_safe(&current.during_change_to(&next), &stored),
@@ -115,6 +119,23 @@ fn the_site_can_be_lost_while_the_local_standby_comes_and_goes() {
     }
     assert!(keeps_rule(&quorum("a2 b1", 2), &quorum("b1 b2", 2)));
     assert!(keeps_rule(&quorum("a2 b1 b2", 2), &quorum("a2 b1 c1", 2)));
+}
+
+#[test]
+fn the_site_can_be_lost_while_a_new_remote_standby_replaces_a_failed_one_beside_a_stalled_one() {
+    let has_all = |name: &crate::Name| ["a2", "c1"].contains(&name.as_str());
+    assert!(keeps_rule_with(&quorum("a2 b1 b2", 2), &quorum("b1 c1", 1), &has_all));
+}
+
+#[test]
+fn every_change_ends_although_a_standby_lags() {
+    let all = all_quorums();
+    for lagging in &STANDBYS[..5] {
+        let has_all = |name: &crate::Name| name.as_str() != *lagging;
+        for to in all.iter().filter(|to| to.is_backed(&has_all)) {
+            all.iter().for_each(|from| _ = keeps_rule_with(from, to, &has_all));
+        }
+    }
 }
 
 /// As in I58, the record must already list as many remote standbys as commits will wait for.
