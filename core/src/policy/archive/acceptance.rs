@@ -66,8 +66,8 @@ impl Ledger {
     /// Whether WAL of `timeline` may be archived.
     pub fn admits(&self, history: &History, size: u64, timeline: Epoch) -> bool {
         // A member whose view is stale can learn that a later timeline was accepted. That one may have branched so early that its
-        // leader had no reason to check this one.
-        let is_unproved = self.accepted > Some(history.timeline) && timeline > self.histories.max(Epoch(1));
+        // leader had no reason to check this one. `histories` proves nothing then, because a replaced leader still advances it.
+        let is_unproved = self.accepted > Some(history.timeline) && timeline > Epoch(1);
         !is_unproved && self.unconfirmed(history, size).first().is_none_or(|first| timeline < *first)
     }
 
