@@ -6,11 +6,12 @@
 //! I27: a delivered configuration is in effect at once (lease timings may await a heartbeat or the end of maintenance mode),
 //! causes no role change in a working cluster, and never shortens a lease that is held.
 
-use crate::plan::{CHANGE_SEEDS, HOSTS_MAX, PlanSettings, name};
+use crate::plan::{CHANGE_SEEDS, PlanSettings, name};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::host::SimGuard;
+use crate::world::layout::HOSTS_MAX;
 use primacy_core::instance::Instance;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::{Config, Input, Node, Role, Span, Time};

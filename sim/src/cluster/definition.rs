@@ -100,6 +100,9 @@ impl Cluster {
             layout.sites[host] = member.configured_site.map(|site| site + 1);
             layout.upstreams[host] = member.replicate_from.map(|upstream| upstream as HostId);
         }
-        Layout { cross_site: self.cross_site, ..layout }
+        if layout.has_sites() {
+            layout.cross_site = self.cross_site;
+        }
+        layout
     }
 }

@@ -4,10 +4,10 @@
 //! This checks the decision against every election that may follow. I4 checks the one that does. Neither an agent's exit nor a switchover
 //! bypasses the decision.
 
-use crate::plan::HOSTS_MAX;
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
+use crate::world::layout::HOSTS_MAX;
 use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::Quorum;

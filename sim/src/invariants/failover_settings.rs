@@ -1,8 +1,8 @@
 //! I37: `failover_priority` orders a clean handover, and `retry_timeout` limits how long an isolated primary accepts writes.
 
-use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::HostId;
+use crate::world::layout::HOSTS_MAX;
 use primacy_core::event::Eligibility;
 use primacy_core::{Event, Node, Role, Span, Time};
 

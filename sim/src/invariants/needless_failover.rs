@@ -2,9 +2,9 @@
 //!
 //! The leader acts on observations that are slightly old, so this invariant is checked against the recent history of a run.
 
-use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::HostId;
+use crate::world::layout::HOSTS_MAX;
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
 use primacy_core::{Event, Span};

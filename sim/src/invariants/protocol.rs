@@ -3,10 +3,10 @@
 //! Two writers or a lost commit need a wrong step and then several coincidences. These rules report the wrong step itself. They treat
 //! a transaction in flight as if the store applied it now, because it could.
 
-use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::{HostId, MessageId};
 use crate::world::host::{Envelope, Message};
+use crate::world::layout::HOSTS_MAX;
 use primacy_core::event::Eligibility;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{Key, LeaseRecord, Record, Request, Txn};

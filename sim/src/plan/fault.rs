@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 /// The number of hosts in a scenario, and in a seeded run unless its seed draws another.
 pub const HOSTS: HostId = 3;
 
-/// The largest number of hosts in a plan.
-pub const HOSTS_MAX: HostId = 7;
-
 /// A fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedFault {

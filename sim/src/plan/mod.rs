@@ -14,7 +14,7 @@ mod wide;
 pub use crate::world::event::name;
 pub use bursts::{BURST_SEEDS, CHANGE_SEEDS, DOCUMENT_SEEDS, burst_seed, change_seed, document_seed};
 pub use definition::{Plan, PlanSettings};
-pub use fault::{FaultKind, HOSTS, HOSTS_MAX, PlannedFault, all_faults, links};
+pub use fault::{FaultKind, HOSTS, PlannedFault, all_faults, links};
 pub use generate::{from_seed, tree};
 
 pub(crate) use fault::faults_among;

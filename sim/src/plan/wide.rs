@@ -2,8 +2,9 @@
 //! seeds of their own, so that all other seeds keep their plans.
 
 use super::definition::Plan;
-use super::fault::{FaultKind, HOSTS_MAX, PlannedFault};
+use super::fault::{FaultKind, PlannedFault};
 use crate::world::event::{HostId, Site};
+use crate::world::layout::HOSTS_MAX;
 use proptest::prelude::*;
 use std::ops::Range;
 

@@ -1,11 +1,11 @@
 //! The cluster that a seeded run simulates.
 
-use crate::plan::{FaultKind, HOSTS_MAX, Plan, PlanSettings, faults_among, name};
+use crate::plan::{FaultKind, Plan, PlanSettings, faults_among, name};
 use crate::reconfiguration::Change;
 use crate::world::Setup;
 use crate::world::enumerate::Bounds;
 use crate::world::event::HostId;
-use crate::world::layout::Layout;
+use crate::world::layout::{HOSTS_MAX, Layout};
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{Config, Name, Span};
 use std::sync::Arc;

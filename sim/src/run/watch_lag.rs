@@ -1,7 +1,8 @@
 //! How far the hosts' watches are behind, in a run with [merged updates](super::merged_updates).
 
-use crate::plan::{DOCUMENT_SEEDS, HOSTS_MAX};
+use crate::plan::DOCUMENT_SEEDS;
 use crate::rng::Rng;
+use crate::world::layout::HOSTS_MAX;
 use primacy_core::store::View;
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! The types and quantifiers of the model, as the simulator executes them. The prover defines the same operations for the solver.
 
-use crate::plan::HOSTS_MAX;
+use crate::world::layout::HOSTS_MAX;
 
 /// The number of members in an execution. The proof has no such limit.
 pub(crate) const MEMBERS: usize = HOSTS_MAX as usize;

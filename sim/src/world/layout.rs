@@ -1,9 +1,11 @@
 //! The members' sites and `replicatefrom` tags.
 
 use super::event::{HostId, name};
-use crate::plan::HOSTS_MAX;
 use primacy_core::policy::sites::CrossSite;
 use std::fmt;
+
+/// The largest number of hosts in a world.
+pub const HOSTS_MAX: HostId = 7;
 
 /// The settings that place the members relative to each other. The arrays are indexed by host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
