@@ -108,7 +108,7 @@ pub mod status {
 pub mod store {
     pub use crate::protocol::records::{
         EpochRecord, Heartbeat, Initialize, Key, Leader, LeaseRecord, Member, QuorumRecord, Record, Refusal,
-        Released, Switchover, WalSeal,
+        Released, Switchover, Target, WalSeal,
     };
     pub use crate::protocol::transaction::{Answered, Request, Response, Txn, TxnResult, WatchEvent};
     pub use crate::protocol::view::{Versioned, View};

@@ -21,6 +21,7 @@ use crate::query::{
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
 use crate::state::State;
+use crate::state::inquiries::Purpose;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
 use crate::types::{ClusterFacts, Config, Epoch, Incarnation, LastSeen, Lsn, Name, OpId, Time};
@@ -181,14 +182,10 @@ impl Node {
         self.state.requests.is_exiting()
     }
 
-    /// Whether PostgreSQL is shutting down cleanly, or is writing the checkpoint that precedes a planned shutdown.
+    /// Whether PostgreSQL is shutting down cleanly, or the checkpoint or the drain before a planned shutdown is in progress.
     pub fn is_stopping_postgres(&self) -> bool {
         matches!(self.state.operations.running(), Some(Op::Checkpoint | Op::Stop))
-    }
-
-    /// Whether the leader has chosen the target of a switchover, and has yet to begin the shutdown.
-    pub fn is_preparing_switchover(&self) -> bool {
-        self.state.role.switching_to().is_some()
+            || self.state.inquiries.awaits(Purpose::Drain)
     }
 
     /// Whether a restart requested by an operator is in progress.

@@ -63,12 +63,14 @@ pub trait Postgres {
     fn guard(&self) -> impl Future<Output = Guard>;
 }
 
-/// All other I/O: operator commands, configuration changes, requests to other members, the log and the journal.
+/// All other I/O: operator commands, configuration changes, requests to other members and to poolers, the log and the journal.
 pub trait ExternalIo {
     /// Records an event of the node.
     fn tell(&self, now: Time, event: &Event);
     /// Puts a question to another member's agent.
     fn ask_peer(&self, inquiry: Inquiry) -> impl Future<Output = Answer>;
+    /// Pauses the poolers, and answers [`Question::Drain`](primacy_core::inquiry::Question::Drain).
+    fn drain_poolers(&self, inquiry: Inquiry) -> impl Future<Output = Answer>;
     /// Delivers the reply to an operator's command.
     fn reply(&self, request: RequestId, reply: Reply);
     /// Waits for the next operator command. Must be cancel safe.

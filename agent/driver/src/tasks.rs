@@ -2,7 +2,7 @@
 
 use crate::ports::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use crate::timeout::with_deadline;
-use primacy_core::inquiry::{Answer, Inquiry};
+use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{Command, Epoch, Guard, Input, Node, OpId, RequestId, Time};
@@ -101,9 +101,10 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
 
     pub(crate) fn ask(&mut self, inquiry: Inquiry) {
         let id = inquiry.id;
-        let answer: Pending<'a, Answer> = match inquiry.question.peer() {
-            Some(_) => Box::pin(self.io.ask_peer(inquiry)),
-            None => Box::pin(self.postgres.examine(inquiry)),
+        let answer: Pending<'a, Answer> = match &inquiry.question {
+            Question::Drain { .. } => Box::pin(self.io.drain_poolers(inquiry)),
+            question if question.peer().is_some() => Box::pin(self.io.ask_peer(inquiry)),
+            _ => Box::pin(self.postgres.examine(inquiry)),
         };
         self.inquiries.push((id, answer));
     }

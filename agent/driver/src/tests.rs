@@ -96,6 +96,9 @@ impl ExternalIo for World {
     async fn ask_peer(&self, _: Inquiry) -> Answer {
         Answer::Unknown
     }
+    async fn drain_poolers(&self, _: Inquiry) -> Answer {
+        Answer::Unknown
+    }
     fn stepped(&self, _: Time, input: &Input, node: &Node) {
         if let Input::Configure(..) = input {
             self.reconfigured.borrow_mut().push((node.config().ttl, self.inputs.borrow().len()));

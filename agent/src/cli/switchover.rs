@@ -16,6 +16,7 @@ use crate::store::directory::Contents;
 use crate::store::snapshot::Snapshot;
 use crate::store::{sites, switchover};
 use futures_util::future::join_all;
+use primacy_core::store::Target;
 use serde_json::json;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -35,7 +36,7 @@ const PATIENT_ANSWER_TIMEOUT: Duration = Duration::from_secs(110);
 
 pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let Snapshot { contents, view, .. } = match read_cluster(&settings).await {
+    let Snapshot { contents, .. } = match read_cluster(&settings).await {
         Ok(mut snapshot) => {
             survey::add_cut_off_leader(&settings, &mut snapshot).await;
             snapshot
@@ -53,27 +54,28 @@ pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
             "this cluster has no leader; wait for the automatic failover, or run `primacy doctor` for the reason",
         )
     })?;
-    let in_site = args.site.as_deref().map(|site| sites::switchover_target(&contents, &view, &leader, site));
-    let in_site = in_site.transpose().map_err(Failure::not_done)?;
-    let candidate = in_site.as_deref().or(args.candidate.as_deref());
-    // A scheduled switchover chooses when it is due.
-    let later_site = args.site.as_deref().filter(|_| args.scheduled.is_some());
-    let to = later_site.map_or(candidate.unwrap_or("the best standby").to_owned(), |site| {
-        format!("the best standby in {site}")
-    });
+    let target = switchover::target(args.candidate.as_deref(), args.site.as_deref());
+    let to = match &target {
+        Target::Best => "the best standby".to_owned(),
+        Target::Member(name) => name.to_string(),
+        Target::Site { site } => {
+            sites::require_members(&contents, site).map_err(Failure::not_done)?;
+            format!("the best standby in {site}")
+        }
+    };
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
     let (is_cut_off, (), (), warnings) = tokio::join!(
         is_in_failsafe(&contents, &settings.rest, &leader),
-        warn_of_losses(&contents, &settings.rest, &leader, candidate),
+        warn_of_losses(&contents, &settings.rest, &leader, &target),
         warn_of_poolers(&contents, &settings.rest),
-        switchover_warnings(&contents, &settings.rest, &leader, candidate)
+        switchover_warnings(&contents, &settings.rest, &leader, &target)
     );
     for warning in warnings {
         notify(&printable(&format!("warning: {warning}")));
     }
     confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
-    let body = json!({"leader": leader, "candidate": candidate.filter(|_| later_site.is_none()), "site": later_site,
+    let body = json!({"leader": leader, "candidate": args.candidate, "site": args.site,
         "scheduled_at": at, "keep_transactions": !args.force});
     let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
@@ -113,7 +115,7 @@ async fn is_in_failsafe(contents: &Contents, rest: &Rest, leader: &str) -> bool 
 }
 
 /// Prints what the primary has and the candidate, or any standby that can be promoted, lacks.
-async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidate: Option<&str>) {
+async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, to: &Target) {
     let status = async |name: &str| status_of(contents, rest, name).await;
     let unchecked = |what: &str, name: &str| {
         notify(&printable(&format!(
@@ -124,10 +126,12 @@ async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidat
     let Some(primary) = status(leader).await else {
         return unchecked("replication slots and unlogged tables", leader);
     };
-    let is_candidate = |name: &&str| *name != leader && candidate.is_none_or(|chosen| chosen == *name);
-    let has_copies = !primary.logical_slots.is_empty();
-    let names = contents.members.keys().map(String::as_str).filter(is_candidate).filter(|_| has_copies);
-    let standbys = join_all(names.map(async |name| (name, status(name).await))).await;
+    let mut names = Vec::new();
+    if !primary.logical_slots.is_empty() {
+        let members = contents.members.iter().filter(|(name, key)| sites::is_among(to, name, key));
+        names.extend(members.map(|(name, _)| name.as_str()).filter(|name| *name != leader));
+    }
+    let standbys = join_all(names.into_iter().map(async |name| (name, status(name).await))).await;
     standbys
         .iter()
         .filter(|(_, status)| status.is_none())

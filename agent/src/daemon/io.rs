@@ -21,7 +21,7 @@ use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::event::{Eligibility, NeedsOperator};
-use primacy_core::inquiry::{Answer, Inquiry};
+use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
 use primacy_core::output::Reply;
@@ -361,6 +361,11 @@ impl ExternalIo for AgentIo {
 
     async fn ask_peer(&self, inquiry: Inquiry) -> Answer {
         self.peers.ask(&inquiry).await
+    }
+
+    async fn drain_poolers(&self, inquiry: Inquiry) -> Answer {
+        let Question::Drain { limit } = inquiry.question else { return Answer::Unknown };
+        Answer::Drained { open: self.status.poolers.drain(&self.status.pgbouncer, limit).await }
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {

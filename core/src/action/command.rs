@@ -10,14 +10,15 @@ use crate::protocol::input::Command;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::output::Reply;
-use crate::protocol::records::{Key, Record, Refusal, Switchover};
-use crate::query::{failsafe, lease, operator, rejoin, standby_cluster};
+use crate::protocol::records::{Key, Record, Refusal, Target};
+use crate::query::{failsafe, lease, operator, rejoin, standby_cluster, switchover};
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::requests::{AcceptedLoss, LeaderChange};
 use crate::state::role::Role;
-use crate::types::{Name, Position, RequestId, Span, Time};
+use crate::types::{Position, RequestId, Span, Time};
+use alloc::collections::BTreeSet;
 use alloc::vec;
 
 /// How long a switchover or failover waits for its outcome. Patroni's clients wait as long.
@@ -35,7 +36,7 @@ pub(crate) fn on_command(state: &mut State, out: &mut Outputs, request: RequestI
                 || state.requests.is_down_for_restart();
             state.maintenance.set_requested(requested, interrupted);
         }
-        Command::Switchover { to } => request_switchover(state, out, request, to),
+        Command::Switchover { to, drain_limit } => request_switchover(state, out, request, to, drain_limit),
         Command::Failover { consent } => request_failover(state, out, request, consent),
         Command::Restart => restart::on_request(state, out, request),
         Command::FailsafeRequest { epoch, nonce, ttl, end } => {
@@ -126,7 +127,9 @@ fn request_failover(state: &mut State, out: &mut Outputs, request: RequestId, ac
     let change = LeaderChange {
         request,
         epoch: record.epoch,
-        to: Some(state.me().clone()),
+        to: Target::Member(state.me().clone()),
+        drain_limit: None,
+        postponed_by: BTreeSet::new(),
         written: true,
         accepted_loss: Some(AcceptedLoss { data_dir, published: published.lsn, heartbeat }),
         until: out.now + REPLY_TIMEOUT.max(lease::leader_timeout(state, record).times(2)),
@@ -135,13 +138,19 @@ fn request_failover(state: &mut State, out: &mut Outputs, request: RequestId, ac
     out.emit(Event::Consented { ours, published });
 }
 
-fn request_switchover(state: &mut State, out: &mut Outputs, request: RequestId, to: Option<Name>) {
+fn request_switchover(
+    state: &mut State,
+    out: &mut Outputs,
+    request: RequestId,
+    to: Target,
+    drain_limit: Option<Span>,
+) {
     let refusal = match (state.store.lease_record(), state.store.quorum_record()) {
         (Some(_), _) if state.requests.leader_change().is_some() => Some(Reply::Busy),
         (Some(record), Some(_))
             if state.store.active_epoch() == record.epoch && record.released.is_none() =>
         {
-            if to.as_ref() == Some(&record.holder) { Some(Reply::AlreadyPrimary) } else { None }
+            if to.member() == Some(&record.holder) { Some(Reply::AlreadyPrimary) } else { None }
         }
         (_, _) => Some(Reply::NoPrimary),
     };
@@ -154,6 +163,8 @@ fn request_switchover(state: &mut State, out: &mut Outputs, request: RequestId, 
         request,
         epoch,
         to,
+        drain_limit,
+        postponed_by: BTreeSet::new(),
         written: false,
         accepted_loss: None,
         until,
@@ -176,7 +187,10 @@ pub(crate) fn advance_leader_change(state: &mut State, out: &mut Outputs) {
     if change.written || state.store.is_stale() {
         return;
     }
-    let request = Switchover { epoch: change.epoch, to: change.to, refused: None };
+    let Some(request) = switchover::stored_request(state, change.epoch, &change.to) else {
+        state.requests.end_leader_change();
+        return out.reply(change.request, Reply::Refused(Refusal::NoCandidate));
+    };
     if state.store.view().switchover.as_ref().is_some_and(|stored| *stored.value == request) {
         state.requests.note_switchover_written();
     } else {
@@ -204,7 +218,10 @@ fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
     let stored = state.store.view().switchover.as_ref();
     let stored = stored.filter(|stored| change.written && !is_failover && stored.epoch == change.epoch);
     if let Some(reason) = stored.and_then(|stored| stored.refused) {
-        return Some(Reply::Refused(reason));
+        if change.postponed_by.is_empty() {
+            return Some(Reply::Refused(reason));
+        }
+        return Some(Reply::Postponed(change.postponed_by.clone()));
     }
     if now >= change.until { Some(Reply::Unknown) } else { None }
 }

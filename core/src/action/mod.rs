@@ -8,6 +8,7 @@ pub(crate) mod copied;
 pub(crate) mod crash;
 pub(crate) mod cut_off;
 pub(crate) mod demote;
+pub(crate) mod drain;
 pub(crate) mod exit;
 pub(crate) mod failsafe;
 pub(crate) mod fencing;

@@ -104,7 +104,8 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Outputs, inquiry: Inquiry, 
             answer == Answer::Granted,
         ),
         Question::Candidacy(member) => on_candidacy(state, out, member, asked, answer),
-        Question::ReplayBytes(_)
+        Question::Drain { .. }
+        | Question::ReplayBytes(_)
         | Question::Inventory(..)
         | Question::WalEnd(_)
         | Question::StoreAccess(_)

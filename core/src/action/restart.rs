@@ -12,6 +12,7 @@ use crate::protocol::output::Reply;
 use crate::protocol::records::Refusal;
 use crate::query::{early_failover, maintenance, rejoin, replication, switchover};
 use crate::state::State;
+use crate::state::inquiries::Purpose;
 use crate::state::requests::RestartStep;
 use crate::state::role::Role;
 use crate::types::{RequestId, Span, Time};
@@ -118,7 +119,7 @@ pub(crate) fn stop_server(state: &mut State, out: &mut Outputs) {
     }
 }
 
-/// Continues a restart after its checkpoint. A failed checkpoint only makes the shutdown slower.
+/// Continues a restart after its checkpoint and its drain.
 pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
     let step = state.requests.restart_step();
     if maintenance::restart_needs_store(state, step) {
@@ -142,7 +143,8 @@ pub(crate) fn on_start_result(state: &mut State, out: &mut Outputs, failure: Opt
 
 /// Drops a restart that has timed out or was overtaken by a role change.
 pub(crate) fn expire(state: &mut State, out: &mut Outputs) {
-    let overdue = state.operations.is_idle() && state.requests.is_restart_overdue(out.now);
+    let is_idle = state.operations.is_idle() && !state.inquiries.awaits(Purpose::Drain);
+    let overdue = is_idle && state.requests.is_restart_overdue(out.now);
     if overdue || !(state.role.is_standby() || state.role.is_primary()) {
         finish(state, out, Reply::Unknown);
     }

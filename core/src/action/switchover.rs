@@ -1,14 +1,17 @@
-//! The leader's part of a switchover: check the target, write a checkpoint, then demote.
+//! The leader's part of a switchover: check the target, write a checkpoint, drain the poolers, then demote.
 
+use super::drain::{self, Verdict};
 use super::outputs::Outputs;
 use super::{demote, operation, restart};
 use crate::protocol::event::Event;
+use crate::protocol::inquiry::{Answer, Inquiry};
 use crate::protocol::operation::Op;
-use crate::protocol::records::{Record, Refusal, Switchover};
-use crate::query::{heartbeat, maintenance, procedure, replication, switchover};
+use crate::protocol::records::{Record, Refusal, Switchover, Target};
+use crate::query::{heartbeat, maintenance, procedure, replication, sites, switchover};
 use crate::state::State;
 use crate::state::role::DemotionReason;
 use crate::types::{Name, Span, Time};
+use alloc::collections::BTreeSet;
 
 /// How long the target of a switchover may take to receive the WAL that existed when the switchover was requested.
 const CATCH_UP_TIMEOUT: Span = Span::secs(5);
@@ -25,10 +28,10 @@ pub(crate) fn advance(state: &mut State, out: &mut Outputs, request: &Switchover
     if state.role.switching_to().is_some() {
         return checkpoint_before_stop(state, out);
     }
-    if state.role.refused_switchover().is_some_and(|refused| refused.to == request.to) {
+    if state.role.refused_switchover().is_some_and(|refused| refused.target() == request.target()) {
         return;
     }
-    match switchover::target(state, request.to.as_ref()) {
+    match switchover::target(state, &request.target()) {
         // A write with an unknown outcome may remove the target from the quorum.
         Ok(_) if !replication::may_hand_over(state) => {}
         Ok(target) => {
@@ -54,7 +57,7 @@ fn is_quorum_changing(state: &State, now: Time, request: &Switchover) -> bool {
 /// Begins or continues the wait for a lagging target. Under heavy writes a healthy standby is always beyond the lag limit, so it
 /// is measured against a fixed position. The shutdown sends it the rest.
 fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool {
-    let timeout = if switchover::has_streaming_target(state, request.to.as_ref()) {
+    let timeout = if switchover::has_streaming_target(state, &request.target()) {
         CATCH_UP_TIMEOUT
     } else if state.maintenance.is_requested() && state.role.crash_restarts() > 0 {
         // The server was started for this switchover.
@@ -90,13 +93,11 @@ fn refuse(state: &mut State, out: &mut Outputs, request: &Switchover, reason: Re
     state.role.refuse_switchover(Switchover { refused: Some(reason), ..request.clone() });
 }
 
-/// Handles [`Input::PostponeSwitchover`](crate::Input::PostponeSwitchover). No older agent could read a new reason in the store.
-pub(crate) fn postpone(state: &mut State, out: &mut Outputs) {
-    if state.role.switching_to().is_none() || procedure::must_step_down(state) {
-        return;
-    }
-    let Some(request) = switchover::request(state) else { return };
+/// Refuses a switchover that would abort transactions. The stored reason is `NotEligible`, because 0.4.0 could not read another.
+fn postpone(state: &mut State, out: &mut Outputs, open: BTreeSet<u32>) {
     state.role.set_switching_to(None);
+    let Some(request) = switchover::request(state) else { return };
+    state.requests.note_postponed(open);
     state.role.refuse_switchover(Switchover { refused: Some(Refusal::NotEligible), ..request });
     out.emit(Event::SwitchoverPostponed);
 }
@@ -105,7 +106,7 @@ pub(crate) fn postpone(state: &mut State, out: &mut Outputs) {
 /// standbys have all WAL.
 pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Outputs) {
     if state.local.is_disk_full() {
-        on_checkpoint(state, out);
+        continue_stop(state, out);
     } else if state.operations.is_setting_sync_standbys() {
         // Cancel the change of the synchronous standbys instead of waiting for it. It never finishes if the
         // setting is overridden outside Primacy.
@@ -117,6 +118,31 @@ pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Outputs) {
 
 /// Continues a switchover, restart or shutdown after its checkpoint. A failed checkpoint only makes the shutdown slower.
 pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
+    if !drain::begin(state, out) {
+        continue_stop(state, out);
+    }
+}
+
+pub(crate) fn on_drain_answer(state: &mut State, out: &mut Outputs, inquiry: &Inquiry, answer: Answer) {
+    if !state.role.is_primary() {
+        return;
+    }
+    match drain::judge(state, out, inquiry, answer) {
+        Verdict::Proceed => continue_stop(state, out),
+        Verdict::Wait => {}
+        Verdict::Postpone(open) => postpone(state, out, open),
+    }
+}
+
+/// A crash during the drain has the same effect as one during the checkpoint.
+pub(crate) fn end_obsolete_drain(state: &mut State, out: &mut Outputs) {
+    if drain::abandon_if_obsolete(state) && state.role.is_primary() {
+        continue_stop(state, out);
+    }
+}
+
+/// Continues a switchover, restart or shutdown after its checkpoint and its drain.
+fn continue_stop(state: &mut State, out: &mut Outputs) {
     let target = state.role.switching_to().cloned();
     state.role.set_switching_to(None);
     restart::on_checkpoint(state, out);
@@ -140,11 +166,11 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
         }
         return;
     };
-    match switchover::target(state, Some(&target)) {
+    match switchover::target(state, &Target::Member(target.clone())) {
         Err(reason @ (Refusal::NotStreaming | Refusal::NotEligible)) if !exiting => {
             // Refuse the stored request, unless it has since been replaced by one that names another member.
             let request = switchover::request(state)
-                .filter(|request| request.to.as_ref().is_none_or(|to| *to == target));
+                .filter(|request| sites::is_among(state, &request.target(), &target));
             for request in request.iter() {
                 refuse(state, out, request, reason);
             }

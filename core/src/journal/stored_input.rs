@@ -10,6 +10,9 @@ use serde::{Deserialize, Deserializer};
 /// The kinds under which journals before 0.2.0 have the answers of other members. They name no inquiry, so they only wake the node.
 const UNREQUESTED_ANSWERS: [&str; 2] = ["contact", "promised"];
 
+/// The kind under which journals of 0.4.0 have the result of a drain. It has no content, and names no inquiry either.
+const UNREQUESTED_DRAIN: &str = "postpone_switchover";
+
 pub(super) struct StoredInput(pub Input);
 
 impl<'de> Deserialize<'de> for StoredInput {
@@ -31,6 +34,10 @@ impl<'de> Visitor<'de> for InputVisitor {
         let (kind, content) = access.variant::<String>()?;
         if UNREQUESTED_ANSWERS.contains(&kind.as_str()) {
             content.newtype_variant::<IgnoredAny>()?;
+            return Ok(StoredInput(Input::Wake));
+        }
+        if kind == UNREQUESTED_DRAIN {
+            content.unit_variant()?;
             return Ok(StoredInput(Input::Wake));
         }
         Input::deserialize(EnumAccessDeserializer::new(Variant { kind, content })).map(StoredInput)

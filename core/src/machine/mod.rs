@@ -83,7 +83,6 @@ fn apply(state: &mut State, out: &mut Outputs, input: Input) {
         Input::StorageFails(fails) => state.host.set_storage_fails(fails),
         Input::HostUnreachable(name) => state.remote_standbys.note_probe(name, false),
         Input::Hold(held) => state.requests.set_held(held),
-        Input::PostponeSwitchover => switchover::postpone(state, out),
         Input::Found(finding) => state.host.note_finding(finding),
         Input::Release(release) => state.cut_off.set_release(Some(release)),
         Input::RunningMembers(names) => state.requests.set_running_members(names),
@@ -99,6 +98,7 @@ fn on_answer(state: &mut State, out: &mut Outputs, id: OpId, answer: Answer) {
         Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
         Purpose::RemoteStandby => remote_standbys::on_answer(state, inquiry.question, &answer),
         Purpose::CutOff => cut_off::on_answer(state, out, inquiry, &answer),
+        Purpose::Drain => switchover::on_drain_answer(state, out, &inquiry, answer),
         Purpose::EarlyFailover | Purpose::Failsafe | Purpose::Successor => {
             peers::on_answer(state, out, inquiry, answer)
         }
@@ -132,6 +132,7 @@ fn advance(state: &mut State, out: &mut Outputs) {
     }
     crash::forget_outdated(state, out.now);
     remote_standbys::update(state, out);
+    switchover::end_obsolete_drain(state, out);
     let stable = (0..STEPS_MAX).any(|_| !steps::step(state, out));
     assert!(stable, "the roles do not converge; the last one is {:?}", state.role.get());
     action::lease::check(state, out);

@@ -5,6 +5,7 @@ use super::inquiry::Answer;
 use super::instance::Observation;
 use super::operation::OperationResult;
 use super::peer::Release;
+use super::records::Target;
 use super::transaction::{Response, WatchEvent};
 use crate::types::{ClusterFacts, Config, DataDirId, Epoch, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
 use alloc::sync::Arc;
@@ -75,9 +76,6 @@ pub enum Input {
     /// Whether a [procedure](crate::policy::procedure) needs the cluster without a primary. A leader then shuts down and releases its
     /// lease, no member is elected or gives a failsafe grant, and a stopped server stays down. Fencing stays in effect.
     Hold(bool),
-    /// The shutdown for a requested switchover would abort transactions that its requester wants to keep. If the leader is writing
-    /// the checkpoint for it, it refuses the request as [`NotEligible`](crate::store::Refusal::NotEligible). An exit is not postponed.
-    PostponeSwitchover,
 }
 
 /// The state that the guard has acknowledged.
@@ -103,8 +101,12 @@ pub enum Guard {
 pub enum Command {
     /// Move the primary to another member without data loss.
     Switchover {
-        /// The new primary; the best standby if `None`.
-        to: Option<Name>,
+        /// The new primary.
+        to: Target,
+        /// If set, a pooler's transaction that outlasts a drain of this length postpones the switchover. It applies only on the
+        /// leader, which then replies with [`Reply::Postponed`](crate::output::Reply::Postponed).
+        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+        drain_limit: Option<Span>,
     },
     /// Promote this member even if it lacks commits, for use when no member can be elected automatically. The
     /// member still waits until the lease has expired or was released.
@@ -137,4 +139,11 @@ pub enum Command {
     Pause(bool),
     /// Stop PostgreSQL, release the lease if this member holds it, and exit.
     Shutdown,
+}
+
+impl Command {
+    /// A switchover that transactions cannot postpone.
+    pub fn switchover(to: impl Into<Target>) -> Command {
+        Command::Switchover { to: to.into(), drain_limit: None }
+    }
 }

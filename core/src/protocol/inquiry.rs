@@ -42,13 +42,18 @@ pub enum Question {
     Release(Name, Release),
     /// Where does this member's WAL end?
     WalEnd(Name),
+    /// Which transactions remain open once the poolers have paused for a planned shutdown?
+    Drain {
+        /// If set, the caller answers as soon as a transaction outlasts this time. Otherwise it waits for `drain_timeout`.
+        limit: Option<Span>,
+    },
 }
 
 impl Question {
-    /// The member whose agent is asked; `None` for a question about PostgreSQL.
+    /// The member whose agent is asked; `None` for a question about PostgreSQL or its poolers.
     pub fn peer(&self) -> Option<&Name> {
         match self {
-            Question::ReplayBytes(_) | Question::Inventory(..) => None,
+            Question::ReplayBytes(_) | Question::Inventory(..) | Question::Drain { .. } => None,
             Question::Candidacy(name)
             | Question::StoreAccess(name)
             | Question::WalEnd(name)
@@ -81,6 +86,11 @@ pub enum Answer {
     StoreAccess(StoreAccess),
     /// The member's [`Node::wal_end`](crate::Node::wal_end).
     WalEnd(Option<WalEnd>),
+    /// The poolers have paused, or the time for that has passed.
+    Drained {
+        /// The IDs of the server processes whose transactions are still open.
+        open: BTreeSet<u32>,
+    },
 }
 
 /// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".

@@ -6,6 +6,7 @@ use super::operation::{Failure, Operation};
 use super::records::Refusal;
 use super::transaction::Request;
 use crate::types::{Epoch, Name, OpId, Position, RequestId, Time};
+use alloc::collections::BTreeSet;
 
 /// Anything that a node asks of its caller: the result of [`Node::step`](crate::Node::step). Outputs must be started in order. One with
 /// an [`OpId`] must be answered with an input by its `until` time.
@@ -57,6 +58,8 @@ pub enum Reply {
     SwitchedTo(Name),
     /// The command was refused and nothing has changed.
     Refused(Refusal),
+    /// The switchover was refused, because it would abort the transactions of these server processes.
+    Postponed(BTreeSet<u32>),
     /// The cluster has no active primary.
     NoPrimary,
     /// The named member is already the primary.

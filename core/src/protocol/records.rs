@@ -5,6 +5,7 @@
 
 use super::quorum::Quorum;
 use crate::types::{DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, Position, Span, SystemId};
+use alloc::string::String;
 
 /// Names the leader. The lease is valid for as long as the leader keeps writing [`Heartbeat`]s.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -176,10 +177,66 @@ pub struct Initialize {
 pub struct Switchover {
     /// The epoch in which the request was made.
     pub epoch: Epoch,
-    /// The new primary; the best standby if `None`.
+    /// The new primary; the best standby if `None`. With a `site`, it is a member of that site for a leader that does not choose
+    /// among them: one whose PostgreSQL is down, or one of release 0.4.0.
     pub to: Option<Name>,
+    /// The site whose best standby is the new primary.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub site: Option<String>,
     /// Set by the leader if it refuses the request.
     pub refused: Option<Refusal>,
+}
+
+impl Switchover {
+    /// An open request for the member `to`, or for the best standby.
+    pub fn new(epoch: Epoch, to: Option<Name>) -> Switchover {
+        Switchover { epoch, to, site: None, refused: None }
+    }
+
+    /// What the operator has asked for.
+    pub fn target(&self) -> Target {
+        match &self.site {
+            Some(site) => Target::Site { site: site.clone() },
+            None => self.to.clone().into(),
+        }
+    }
+}
+
+/// The members among which a switchover chooses the new primary.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(untagged))]
+pub enum Target {
+    /// All standbys.
+    Best,
+    /// One member.
+    Member(Name),
+    /// The standbys of a site.
+    Site {
+        /// Its name.
+        site: String,
+    },
+}
+
+impl Target {
+    /// The member, if the operator has named one.
+    pub fn member(&self) -> Option<&Name> {
+        if let Target::Member(name) = self { Some(name) } else { None }
+    }
+
+    /// Whether the member `name`, which is in `member_site`, is among them.
+    pub fn includes(&self, name: &str, member_site: Option<&str>) -> bool {
+        match self {
+            Target::Best => true,
+            Target::Member(member) => member.as_str() == name,
+            Target::Site { site } => member_site == Some(site),
+        }
+    }
+}
+
+impl From<Option<Name>> for Target {
+    fn from(member: Option<Name>) -> Target {
+        member.map_or(Target::Best, Target::Member)
+    }
 }
 
 /// The reason why a switchover was refused.

@@ -4,7 +4,7 @@
 //! without the store, so it needs evidence that the standbys can elect one of themselves. A read is no such evidence, because a full
 //! store still answers reads. The standbys therefore rewrite their member records.
 
-use super::{failsafe, lease, successor};
+use super::{failsafe, lease, sites, successor};
 use crate::protocol::instance::Instance;
 use crate::protocol::peer::StoreAccess;
 use crate::state::State;
@@ -47,7 +47,7 @@ pub(crate) fn store_access(state: &State, now: Time) -> Option<StoreAccess> {
     let votes = successor::candidacy(state, 0).is_some();
     let is_requested = state.store.view().switchover.as_ref().is_some_and(|request| {
         let is_open = request.epoch == state.store.epoch() && request.refused.is_none();
-        is_open && request.to.as_ref().is_none_or(|to| to == state.me())
+        is_open && sites::is_among(state, &request.target(), state.me())
     });
     let is_able = state.config().priority > 0 && !state.local.is_disk_full();
     let may_lead = votes && is_able && (is_requested || !state.maintenance.is_requested());

@@ -131,7 +131,7 @@ fn with_checkpoint(state: &State, record: EpochRecord, now: Time) -> EpochRecord
 
 fn refused_switchover(state: &State) -> Option<Record> {
     let refused = state.role.refused_switchover()?;
-    if switchover::request(state)?.to == refused.to {
+    if switchover::request(state)?.target() == refused.target() {
         Some(Record::Switchover(refused.clone()))
     } else {
         None

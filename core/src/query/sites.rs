@@ -2,7 +2,7 @@
 
 use crate::protocol::instance::Instance;
 use crate::protocol::quorum::{Quorum, SyncStandbys};
-use crate::protocol::records::Member;
+use crate::protocol::records::{Member, Target};
 use crate::rules::sites::{Home, READY_LAG_BYTES_MAX, Standby};
 use crate::state::State;
 use crate::types::{CrossSite, Name};
@@ -25,6 +25,12 @@ pub(crate) fn is_beside_leader(state: &State, name: &Name) -> bool {
     let Some(sites) = state.cluster().sites.as_deref() else { return false };
     let home = state.store.quorum_record().and_then(|record| Home::of(sites, &record.leader));
     home.is_some_and(|home| home.is_local(name))
+}
+
+/// Whether a switchover to `target` may choose this member.
+pub(crate) fn is_among(state: &State, target: &Target, name: &Name) -> bool {
+    let site = state.cluster().sites.as_deref().and_then(|sites| sites.of(name));
+    target.includes(name.as_str(), site)
 }
 
 /// Whether the mode forbids one of these standbys.

@@ -1,8 +1,10 @@
 //! Decisions in a [standby cluster](crate::policy::standby_cluster), and on the promotion and demotion of a whole cluster.
 
 use super::lease;
+use super::sites;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Op;
+use crate::protocol::records::Target;
 use crate::protocol::records::{Key, QuorumRecord, Record, Refusal};
 use crate::rules::standby_cluster::{self, REMOTE};
 use crate::state::State;
@@ -132,16 +134,17 @@ pub(crate) fn due_epoch_records(state: &State) -> Vec<Record> {
     missing.take(RECORDS_MAX).map(Record::Epoch).collect()
 }
 
-/// The named member if it may become the standby leader, or else the listed member with the highest priority.
-pub(crate) fn switchover_target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
+/// The named member if it may become the standby leader, or else the listed one of the `wanted` members with the highest priority.
+pub(crate) fn switchover_target(state: &State, wanted: &Target) -> Result<Name, Refusal> {
     let quorum = state.store.quorum();
     let members = state.store.view().members.values();
-    let mut valid = members.filter(|member| {
-        member.priority > 0 && quorum.is_some_and(|quorum| quorum.lists(&member.name, member.copy))
+    let valid = members.filter(|member| {
+        let is_listed = quorum.is_some_and(|quorum| quorum.lists(&member.name, member.copy));
+        is_listed && member.priority > 0 && sites::is_among(state, wanted, &member.name)
     });
-    let target = match wanted {
-        Some(name) => valid.find(|member| member.name == *name).ok_or(Refusal::NotEligible),
-        None => valid.min_by_key(|member| Reverse(member.priority)).ok_or(Refusal::NoCandidate),
-    };
-    target.map(|member| member.name.clone())
+    match valid.min_by_key(|member| Reverse(member.priority)) {
+        Some(member) => Ok(member.name.clone()),
+        None if wanted.member().is_some() => Err(Refusal::NotEligible),
+        None => Err(Refusal::NoCandidate),
+    }
 }

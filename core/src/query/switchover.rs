@@ -2,9 +2,9 @@
 
 use super::{lease, sites};
 use crate::protocol::instance::Instance;
-use crate::protocol::records::{Refusal, Switchover};
+use crate::protocol::records::{Refusal, Switchover, Target};
 use crate::state::State;
-use crate::types::{Lsn, Name};
+use crate::types::{Epoch, Lsn, Name};
 use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 
@@ -15,42 +15,65 @@ pub(crate) fn request(state: &State) -> Option<Switchover> {
     if request.epoch == epoch && request.refused.is_none() { Some(Switchover::clone(request)) } else { None }
 }
 
+/// The request for `target` as it is stored; `None` for a site in which no standby can be promoted.
+pub(crate) fn stored_request(state: &State, epoch: Epoch, target: &Target) -> Option<Switchover> {
+    let Target::Site { site } = target else { return Some(Switchover::new(epoch, target.member().cloned())) };
+    let leader = &state.store.lease_record()?.holder;
+    let members = state.store.view().members.values();
+    let standbys = members.filter(|member| {
+        member.name != *leader && member.priority > 0 && sites::is_among(state, target, &member.name)
+    });
+    let likely = standbys.max_by_key(|member| {
+        let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));
+        (is_listed, member.priority, Reverse(&member.name))
+    })?;
+    Some(Switchover { site: Some(site.clone()), ..Switchover::new(epoch, Some(likely.name.clone())) })
+}
+
 /// Whether a switchover has begun, or is requested and has a valid target.
 pub(crate) fn is_under_way(state: &State) -> bool {
     state.role.switching_to().is_some()
-        || request(state).is_some_and(|request| target(state, request.to.as_ref()).is_ok())
+        || request(state).is_some_and(|request| target(state, &request.target()).is_ok())
 }
 
-/// The named member if it is a valid target, or else the best standby if none is named. The site and the priority rank above the
+/// The named member if it is a valid target, or else the best of the `wanted` standbys. The site and the priority rank above the
 /// WAL position, because the shutdown sends every valid target the rest of the WAL.
-pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
+pub(crate) fn target(state: &State, wanted: &Target) -> Result<Name, Refusal> {
     let Instance::Primary { data, followers, .. } = state.instance() else {
         return Err(Refusal::NoCandidate);
     };
     let end = state.role.catch_up().map_or(data.position.lsn, |(end, _)| end);
-    if let Some(name) = wanted {
+    if let Target::Member(name) = wanted {
         let flushed = followers.get(name).ok_or(Refusal::NotStreaming)?;
         return check_target(state, name, *flushed, end).map(|()| name.clone());
     }
-    best_target(state, followers, end, Lsn(0))
+    best_target(state, wanted, followers, end, Lsn(0))
 }
 
 /// The target for a primary whose disk is full. Its shutdown may fail before it has sent any more WAL, so a standby whose stream
 /// has stalled does not qualify: it must have the WAL that the last heartbeat has published.
 pub(crate) fn target_for_full_disk(state: &State) -> Option<Name> {
     let Instance::Primary { data, followers, .. } = state.instance() else { return None };
-    best_target(state, followers, data.position.lsn, lease::published_wal_end(state).min(data.position.lsn))
-        .ok()
+    best_target(
+        state,
+        &Target::Best,
+        followers,
+        data.position.lsn,
+        lease::published_wal_end(state).min(data.position.lsn),
+    )
+    .ok()
 }
 
 fn best_target(
     state: &State,
+    wanted: &Target,
     followers: &BTreeMap<Name, Lsn>,
     end: Lsn,
     needed: Lsn,
 ) -> Result<Name, Refusal> {
     let valid = followers
         .iter()
+        .filter(|(name, _)| sites::is_among(state, wanted, name))
         .filter(|(name, flushed)| **flushed >= needed && check_target(state, name, **flushed, end).is_ok());
     let best = valid.min_by_key(|(name, flushed)| {
         let priority = state.store.member(name).map_or(0, |member| member.priority);
@@ -60,9 +83,9 @@ fn best_target(
 }
 
 /// Whether a switchover would have a target if lag were ignored.
-pub(crate) fn has_streaming_target(state: &State, wanted: Option<&Name>) -> bool {
+pub(crate) fn has_streaming_target(state: &State, wanted: &Target) -> bool {
     let Instance::Primary { followers, .. } = state.instance() else { return false };
-    let mut named = followers.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
+    let mut named = followers.iter().filter(|(name, _)| sites::is_among(state, wanted, name));
     named.any(|(name, flushed)| check_target(state, name, *flushed, *flushed).is_ok())
 }
 

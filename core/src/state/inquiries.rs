@@ -13,6 +13,7 @@ pub(crate) enum Purpose {
     Comparison,
     Crash,
     CutOff,
+    Drain,
     EarlyFailover,
     Failsafe,
     RemoteStandby,
@@ -70,6 +71,7 @@ impl Inquiries {
                 | Question::Liveness(..)
                 | Question::Candidacy(_)
                 | Question::WalEnd(_)
+                | Question::Drain { .. }
                 | Question::StoreAccess(_) => {}
                 Question::Release(_, release) => visitor.nonce(&mut release.nonce),
             }

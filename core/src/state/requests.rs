@@ -1,9 +1,11 @@
 //! The operator commands in progress.
 
 use crate::protocol::records::Key;
+use crate::protocol::records::Target;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
-use crate::types::{DataDirId, Epoch, Lsn, Name, RequestId, Revision, Time};
+use crate::types::{DataDirId, Epoch, Lsn, Name, RequestId, Revision, Span, Time};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -29,7 +31,13 @@ pub(crate) struct LeaderChange {
     pub request: RequestId,
     /// The epoch of the leader to be replaced.
     pub epoch: Epoch,
-    pub to: Option<Name>,
+    pub to: Target,
+    /// See [`Command::Switchover`](crate::Command::Switchover).
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub drain_limit: Option<Span>,
+    /// The server processes whose transactions have postponed the switchover.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "BTreeSet::is_empty"))]
+    pub postponed_by: BTreeSet<u32>,
     /// The switchover request is in the store. Always true for a failover, which writes none.
     pub written: bool,
     /// Set for a manual failover to this member.
@@ -142,6 +150,12 @@ impl OperatorRequests {
     pub(crate) fn note_switchover_written(&mut self) {
         if let Some(change) = &mut self.leader_change {
             change.written = true;
+        }
+    }
+
+    pub(crate) fn note_postponed(&mut self, open: BTreeSet<u32>) {
+        if let Some(change) = &mut self.leader_change {
+            change.postponed_by = open;
         }
     }
 

@@ -170,7 +170,7 @@ pub enum ClaimKind {
 pub struct PrimaryState {
     /// The number of recent restarts after a crash.
     restarts: u8,
-    /// The target of a switchover whose checkpoint is being written.
+    /// The target of a switchover whose checkpoint or drain is in progress.
     #[cfg_attr(feature = "serde", serde(rename = "handing"))]
     switching_to: Option<Name>,
     /// A refused switchover request that still has to be written back to the store.
@@ -193,6 +193,10 @@ pub struct PrimaryState {
     /// A primary has begun the checkpoint before the demotion of its cluster, or a standby leader has stopped receiving WAL.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     prepared: bool,
+
+    /// The running checkpoint follows a long drain, so the shutdown needs no other drain.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    drained: bool,
 
     /// An operator has asked a standby leader to re-clone from its upstream.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
@@ -380,6 +384,14 @@ impl RoleState {
 
     pub(crate) fn set_promotion_finished(&mut self, finished: bool) {
         self.update_primary(|primary| primary.promotion_finished = finished);
+    }
+
+    pub(crate) fn is_drained(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.drained)
+    }
+
+    pub(crate) fn set_drained(&mut self, drained: bool) {
+        self.update_primary(|primary| primary.drained = drained);
     }
 
     pub(crate) fn set_switching_to(&mut self, target: Option<Name>) {

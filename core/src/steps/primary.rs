@@ -6,12 +6,14 @@ use crate::action::{comparison, crash, cut_off, demote, exit, fencing, operation
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
+use crate::protocol::records::Target;
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{
     self, health, heartbeat, lost_wal, maintenance, procedure, replication, sites, standby_cluster,
 };
 use crate::state::State;
 use crate::state::health::PROBE_GRACE;
+use crate::state::inquiries::Purpose;
 use crate::state::requests::RestartStep;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 
@@ -137,6 +139,9 @@ fn serve(state: &mut State, out: &mut Outputs) {
         state.role.set_crash_restarts(0);
     }
     report_reach_of_commits(state, out);
+    if state.inquiries.awaits(Purpose::Drain) {
+        return;
+    }
     if switchover::wait_for_successor(state, out) {
         // The exit may have interrupted a change to strict synchronous mode. No member is electable until that is complete.
         let has_no_successor = state.store.quorum().is_some_and(|quorum| quorum.members.is_empty());
@@ -230,7 +235,7 @@ pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Outputs) -> 
         return false;
     }
     let target = if state.lease.is_standby() {
-        query::standby_cluster::switchover_target(state, None).ok()
+        query::standby_cluster::switchover_target(state, &Target::Best).ok()
     } else {
         if replication::may_hand_over(state) { query::switchover::target_for_full_disk(state) } else { None }
     };

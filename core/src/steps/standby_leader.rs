@@ -151,10 +151,10 @@ fn promote_cluster(state: &mut State, out: &mut Outputs, timeline: Epoch) -> Opt
 /// Takes the next step of a switchover, and returns whether one is under way. PostgreSQL keeps running, so that the target can
 /// receive all its WAL.
 fn switch_over(state: &mut State, out: &mut Outputs, request: &Switchover) -> bool {
-    if state.role.refused_switchover().is_some_and(|refused| refused.to == request.to) {
+    if state.role.refused_switchover().is_some_and(|refused| refused.target() == request.target()) {
         return false;
     }
-    match standby_cluster::switchover_target(state, request.to.as_ref()) {
+    match standby_cluster::switchover_target(state, &request.target()) {
         Ok(target) if state.role.is_prepared() => switchover::hand_over(state, out, target),
         Ok(_) => operation::start(state, out, Op::CloseSources),
         Err(reason) => {

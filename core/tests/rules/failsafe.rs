@@ -323,11 +323,7 @@ fn stopping_leader_does_not_extend_lease() {
 #[test]
 fn store_outage_blocks_switchover_but_not_shutdown() {
     let mut a = failsafe_leader(0);
-    a.write_watched([Record::Switchover(Switchover {
-        epoch: Epoch(2),
-        to: Some("b".into()),
-        refused: None,
-    })]);
+    a.write_watched([Record::Switchover(Switchover::new(Epoch(2), Some("b".into())))]);
     let checkpoint = a.take_operation();
     assert_eq!(checkpoint.operation.op, Op::Checkpoint);
     a.wake_for(Timer::Heartbeat);

@@ -174,7 +174,7 @@ fn heartbeat_of_an_earlier_leader_confirms_nothing() {
 
 /// A switchover request that this primary must refuse, because it has no streaming standby.
 fn switchover_request(to: Option<&str>) -> Record {
-    Record::Switchover(Switchover { epoch: Epoch(2), to: to.map(Into::into), refused: None })
+    Record::Switchover(Switchover::new(Epoch(2), to.map(Into::into)))
 }
 
 #[test]

@@ -244,6 +244,8 @@ pub(crate) struct Host {
     events: Vec<Event>,
     replies: Vec<(RequestId, Reply)>,
     pub exited: bool,
+    /// Whether the test answers drains. Otherwise they end at once.
+    pub has_pooler: bool,
     /// The answers of the other members to a query for a successor.
     pub peers: BTreeMap<Name, successor::Candidacy>,
     answers_inquiries: bool,
@@ -267,6 +269,7 @@ impl Host {
             events: Vec::new(),
             replies: Vec::new(),
             exited: false,
+            has_pooler: false,
         }
     }
 
@@ -448,8 +451,14 @@ impl Host {
 
     /// Passes an input to the node, and returns its effects without queueing them.
     pub(crate) fn effects(&mut self, input: Input) -> Vec<Output> {
-        self.node
-            .step(self.now, input)
+        let mut outputs = self.node.step(self.now, input);
+        let drain = self.node.inquiries().find(|open| matches!(open.question, Question::Drain { .. }));
+        if let Some(id) = drain.map(|drain| drain.id)
+            && !self.has_pooler
+        {
+            outputs.extend(self.node.step(self.now, Input::Answer(id, Answer::Drained { open: [].into() })));
+        }
+        outputs
             .into_iter()
             .filter(|output| !matches!(output, Output::Ask(_) | Output::Suspend { .. }))
             .collect()
@@ -731,7 +740,7 @@ impl Host {
 
     /// Requests a switchover, optionally to a named member.
     pub(crate) fn switchover(&mut self, to: Option<&str>) -> Vec<Output> {
-        self.command(Command::Switchover { to: to.map(Name::from) })
+        self.command(Command::switchover(to.map(Name::from)))
     }
 
     /// Removes and returns the events emitted since the last call.

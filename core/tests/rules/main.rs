@@ -17,6 +17,7 @@ mod crash;
 mod data_dir;
 mod deadlines;
 mod disk_full;
+mod drain;
 mod early_failover;
 mod election;
 mod election_quorum;

@@ -59,7 +59,7 @@ fn unlisted_member_is_promoted_after_lease_expiry() {
 fn earlier_switchover_refusal_does_not_answer_failover() {
     let mut b = lagging();
     let (epoch, refused) = (Epoch(2), Some(Refusal::NoCandidate));
-    b.write_watched([Record::Switchover(Switchover { epoch, to: None, refused })]);
+    b.write_watched([Record::Switchover(Switchover { refused, ..Switchover::new(epoch, None) })]);
     assert_eq!(request_failover(&mut b, true), []);
     b.wake_for(Timer::Election);
     b.settle();

@@ -73,7 +73,7 @@ fn failed_checkpoint_does_not_abort_restart() {
     a.pass_retry_delay();
     assert_eq!(a.op(), Some(&Op::Stop));
     // A switchover request waits until the restart is complete.
-    a.write_watched([Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None })]);
+    a.write_watched([Record::Switchover(Switchover::new(Epoch(2), None))]);
     assert_eq!(a.op(), Some(&Op::Stop));
     assert_eq!(final_reply(&mut a), Reply::Restarted);
 }
@@ -289,11 +289,7 @@ fn paused_switchover_takes_precedence_over_restart() {
     a.command(Command::Pause(true));
     a.settle();
     a.command(Command::Restart);
-    a.write_watched([Record::Switchover(Switchover {
-        epoch: Epoch(2),
-        to: Some("b".into()),
-        refused: None,
-    })]);
+    a.write_watched([Record::Switchover(Switchover::new(Epoch(2), Some("b".into())))]);
     assert_eq!(final_reply(&mut a), Reply::Unknown);
     a.write_watched([
         Record::Lease(lease_record(3, "b")),
@@ -310,8 +306,7 @@ fn busy_or_blocked_member_refuses_restart() {
         host.command(Command::Restart);
         (host.take_replies().remove(0).1, host.op().cloned())
     };
-    let switchover_request =
-        |to: &str| Switchover { epoch: Epoch(2), to: Some(Name::from(to)), refused: None };
+    let switchover_request = |to: &str| Switchover::new(Epoch(2), Some(Name::from(to)));
     let mut a = Host::primary_of(&[("b", 200)]);
     a.write_watched([Record::Switchover(switchover_request("b"))]);
     assert_eq!(refuses(a), (Reply::Busy, Some(Op::Checkpoint)), "a switchover is in progress");

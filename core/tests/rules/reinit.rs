@@ -203,7 +203,7 @@ fn busy_or_blocked_member_refuses_reinit() {
     assert_eq!(request_reinit(&mut b, true), Reply::Reinitializes);
 
     let mut b = following();
-    b.command(Command::Switchover { to: None });
+    b.command(Command::switchover(None));
     b.take_replies();
     assert_eq!(request_reinit(&mut b, true), Reply::Busy, "a switchover is pending");
 

@@ -217,7 +217,7 @@ fn non_writable_primary_is_killed_not_stopped() {
 #[test]
 fn shutdown_honors_earlier_switchover_request() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    a.write_watched([Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None })]);
+    a.write_watched([Record::Switchover(Switchover::new(Epoch(2), None))]);
     a.command(Command::Shutdown);
     assert_eq!(a.op(), Some(&Op::Checkpoint));
     let checkpoint = a.take_operation();
@@ -232,7 +232,7 @@ fn shutdown_honors_earlier_switchover_request() {
 fn shutdown_ignores_refused_switchover() {
     let mut a = Host::primary();
     let refused = Some(Refusal::NoCandidate);
-    a.write_watched([Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused })]);
+    a.write_watched([Record::Switchover(Switchover { refused, ..Switchover::new(Epoch(2), None) })]);
     assert_eq!(a.shut_down().operation.op, Op::Stop);
 }
 

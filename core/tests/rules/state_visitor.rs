@@ -179,7 +179,7 @@ fn normalizes_standby_with_pending_read_or_switchover() {
     assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
         b.advance(secs(1));
-        b.command(Command::Switchover { to: None });
+        b.command(Command::switchover(None));
     });
 }
 
@@ -297,7 +297,7 @@ fn records() -> (Vec<Record>, Vec<Record>) {
         Record::WalSeal(wal_seal("b", 2, at(2, 1))),
         Record::Member(member("b", 1)),
     ];
-    let switchover_request = Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None });
+    let switchover_request = Record::Switchover(Switchover::new(Epoch(2), None));
     let leader = Record::Leader(primacy_core::store::Leader { name: None });
     (with_ids, vec![heartbeat(2, 1), switchover_request, leader])
 }

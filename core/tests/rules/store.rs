@@ -432,7 +432,7 @@ fn each_kind() -> Vec<Record> {
         Record::Lease(lease_record(2, "a")),
         heartbeat(2, 1),
         Record::Quorum(quorum_record(2, "a", &["b"])),
-        Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None }),
+        Record::Switchover(Switchover::new(Epoch(2), None)),
         Record::Leader(Leader { name: Some("a".into()) }),
         Record::Epoch(epoch_record(2, "a", None)),
         Record::WalSeal(wal_seal("b", 2, at(2, 1))),

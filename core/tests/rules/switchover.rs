@@ -1,13 +1,16 @@
 //! Switchover: a planned move of the primary to another member.
 
 use crate::host::*;
+use primacy_core::Command;
 use primacy_core::instance::{Failure, Instance, Op};
 use primacy_core::output::Reply;
+use primacy_core::policy::sites::{CrossSite, Sites};
+use primacy_core::store::Target;
 use primacy_core::store::{Key, LeaseRecord, Member, Record, Refusal, Released, Switchover, Txn, WatchEvent};
 use primacy_core::{DataDirId, Epoch, Event, Input, RequestId, Timer};
 
 fn switchover_request(to: Option<&str>) -> Switchover {
-    Switchover { epoch: Epoch(2), to: to.map(Into::into), refused: None }
+    Switchover::new(Epoch(2), to.map(Into::into))
 }
 
 fn replied(reply: Reply) -> [(RequestId, Reply); 1] {
@@ -80,7 +83,7 @@ fn earlier_refusal_is_not_a_reply() {
     assert_eq!(b.take_replies(), [], "this request is not in the store yet");
     b.settle();
     assert_eq!(b.take_replies(), []);
-    b.write_watched([Record::Switchover(Switchover { epoch: Epoch(1), refused, to: None })]);
+    b.write_watched([Record::Switchover(Switchover { refused, ..Switchover::new(Epoch(1), None) })]);
     assert_eq!(b.take_replies(), [], "the refusal is for another epoch");
 }
 
@@ -374,28 +377,32 @@ fn target_lost_during_checkpoint_is_refused() {
     assert_eq!(a.store.switchover.as_ref().unwrap().refused, Some(Refusal::NotStreaming));
 }
 
-#[test]
-fn postponed_switchover_is_refused_and_can_be_requested_again() {
-    let (mut a, checkpoint) = checkpointing();
-    a.step(primacy_core::Input::PostponeSwitchover);
-    assert!(!a.node.is_preparing_switchover());
-    a.complete(&checkpoint);
-    a.settle();
-    assert_eq!(a.role(), "primary");
-    assert_eq!(a.store.switchover.as_ref().unwrap().refused, Some(Refusal::NotEligible));
-    a.write_watched([Record::Switchover(switchover_request(Some("b")))]);
-    let checkpoint = a.take_operation();
-    a.complete(&checkpoint);
-    assert_eq!(a.op(), Some(&Op::Stop));
+/// A primary in `east`, whose standby `b` is there too. `c` and `d` are in `west`, and `d` has more WAL.
+fn primary_with_sites() -> Host {
+    Host::primary_of(&[("b", 200), ("c", 190), ("d", 195)]).with_cluster(|facts| {
+        let members = [("a", "east"), ("b", "east"), ("c", "west"), ("d", "west")];
+        let members = members.map(|(name, site)| (name.into(), site.to_owned()));
+        facts.sites = Some(Sites::new(CrossSite::Any, members.into()).into());
+    })
 }
 
 #[test]
-fn exit_is_not_postponed() {
-    let (mut a, checkpoint) = checkpointing();
-    a.command(primacy_core::Command::Shutdown);
-    a.step(primacy_core::Input::PostponeSwitchover);
-    a.complete(&checkpoint);
-    assert!(a.take_events().contains(&Event::HandsOver { to: Some("b".into()) }));
+fn a_switchover_to_a_site_takes_its_best_standby() {
+    let mut a = primary_with_sites();
+    a.command(Command::switchover(Target::Site { site: "west".into() }));
+    a.settle();
+    assert!(a.take_events().contains(&Event::HandsOver { to: Some("d".into()) }));
+    let stored = a.store.switchover.as_ref().unwrap();
+    assert_eq!(stored.to, Some("c".into()), "a leader that ignores the site must stay within it");
+}
+
+#[test]
+fn a_switchover_to_a_site_without_standbys_is_refused() {
+    let mut a = primary_with_sites();
+    a.command(Command::switchover(Target::Site { site: "north".into() }));
+    a.settle();
+    assert_eq!(a.take_replies().pop().map(|(_, reply)| reply), Some(Reply::Refused(Refusal::NoCandidate)));
+    assert_eq!(a.role(), "primary");
 }
 
 /// A switchover to `b` with its checkpoint in flight.

@@ -147,6 +147,10 @@ impl ExternalIo for AgentTask {
         self.when(|inbox| inbox.inquiries.get_mut(&id)?.take()).await
     }
 
+    fn drain_poolers(&self, inquiry: Inquiry) -> impl Future<Output = Answer> {
+        self.ask_peer(inquiry)
+    }
+
     fn stepped(&self, now: Time, input: &Input, node: &Node) {
         match input {
             Input::Configure(..) => return self.reconfigured(now, node),

@@ -49,6 +49,7 @@
 //! | I57 | `site_change` | `promote-cluster` and `demote-cluster` tell the truth about what they lose. |
 //! | I58 | `sites` | The cluster stays able to lose the leader's site while its remote standbys stream. |
 //! | I59 | `run` | Without standbys, a primary blocks commits in strict mode, and otherwise reports that it commits alone. |
+//! | I60 | `run` | A planned shutdown waits for the drain of the poolers, and an open transaction can postpone a switchover. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -154,7 +154,7 @@ impl FaultKind {
         match self {
             FaultKind::Switchover(at, to) => {
                 let to = to.map(|to| Name::from(name(to).to_string().as_str()));
-                Some((at, Command::Switchover { to }))
+                Some((at, Command::switchover(to)))
             }
             FaultKind::Failover(host, consent) => Some((host, Command::Failover { consent })),
             FaultKind::Reinit(host, consent) => Some((host, Command::Reinit { consent })),

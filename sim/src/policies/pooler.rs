@@ -1,5 +1,5 @@
 //! Invariant I40 for a proxy's own pooler: no pause outlasts its limit, whatever becomes of the leader, and none outlasts the
-//! route to a leader that serves. A requested switchover can be postponed during its checkpoint.
+//! route to a leader that serves.
 //!
 //! The faults are the world's own, and in addition leaders that announce a shutdown and then hang, a proxy that is cut off
 //! from all agents, transactions that never end, and logins that fail.
@@ -10,7 +10,7 @@ use primacy_core::policy::pooler::{
     Announcement, CRASH_NOTICE, Controller, DrainRequest, Group, LoginFailure, Member, Observation, Options,
     Route, Step,
 };
-use primacy_core::{Input, Node, Span, Time};
+use primacy_core::{Span, Time};
 
 /// The most steps that the controller may take without waiting.
 const STEPS_MAX: usize = 4;
@@ -71,7 +71,7 @@ impl Check {
         self.fail_login(now);
         self.run_controller(now)?;
         self.check_pause(now)?;
-        check_postponement(world)
+        Ok(())
     }
 
     /// Takes the route and the announcement from the member that admits clients, and injects faults.
@@ -165,25 +165,4 @@ impl Check {
         }
         Ok(())
     }
-}
-
-/// Postpones each requested switchover on a copy of its leader.
-fn check_postponement(world: &World) -> Result<(), String> {
-    for host in &world.hosts {
-        let Some(node) = host.running().filter(|node| is_postponable(node)) else { continue };
-        let local = host.clock.at(world.now);
-        let mut copy = node.clone();
-        drop(copy.step(local, Input::PostponeSwitchover));
-        if is_postponable(&copy) {
-            return Err(format!("{} does not postpone its switchover", node.config().me));
-        }
-    }
-    Ok(())
-}
-
-fn is_postponable(node: &Node) -> bool {
-    let request = node.view().switchover.as_ref();
-    let is_requested = request
-        .is_some_and(|it| it.refused.is_none() && Some(it.epoch) == node.lease().map(|lease| lease.epoch));
-    node.is_preparing_switchover() && is_requested && !node.is_exiting() && !node.is_held()
 }

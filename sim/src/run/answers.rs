@@ -1,5 +1,6 @@
 //! Answers the nodes' inquiries, and crashes their primaries often.
 
+use super::drain_phase::DRAIN_TIMEOUT;
 use super::inquiries::{Asker, Inquiries};
 use super::state::Run;
 use crate::invariants::{Violation, succession};
@@ -62,8 +63,12 @@ impl Run {
         self.record_successor(host);
         let machine = &self.world.hosts[usize::from(host)];
         let mut answer = self.world.answer(host, &inquiry.question);
-        let mut takes = match answer {
-            Answer::Unknown | Answer::Liveness(false) => inquiry.timeout.0,
+        let mut takes = match (&inquiry.question, &answer) {
+            (_, Answer::Unknown | Answer::Liveness(false)) => inquiry.timeout.0,
+            (Question::Drain { limit }, _) if machine.has_long_transaction => {
+                limit.unwrap_or(DRAIN_TIMEOUT).0
+            }
+            (Question::Drain { .. }, _) => 0,
             _ => rng.between(200, 50_000),
         };
         let is_erratic = self.schedule.is_erratic && !self.schedule.calm;

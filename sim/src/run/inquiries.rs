@@ -130,3 +130,26 @@ pub(super) enum Stalled {
     Remote,
     All,
 }
+
+/// A switchover that meets a long transaction through a pooler. Times are in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Drain {
+    pub leader: HostId,
+    /// The requester wants the switchover postponed instead of the transaction aborted.
+    pub keeps_transactions: bool,
+    /// What happens once the drain has begun.
+    pub interruption: Interruption,
+    /// When the drain was first seen.
+    pub began: Option<u64>,
+    /// The end of the phase.
+    pub until: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Interruption {
+    None,
+    /// The leader's agent is told to exit.
+    Exit,
+    /// The leader's PostgreSQL crashes.
+    Crash,
+}

@@ -87,6 +87,7 @@ pub(super) fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::SwitchedTo(primary) => format!("{primary} is now the primary"),
         Reply::Refused(refusal) => format!("refused: {refusal}"),
+        Reply::Postponed(_) => "postponed".into(),
         Reply::NoPrimary => "there is no primary".into(),
         Reply::AlreadyPrimary => "that member is already the primary".into(),
         Reply::Busy => "busy with another operation".into(),

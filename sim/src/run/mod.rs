@@ -9,6 +9,7 @@ mod bias;
 mod biased_fault;
 mod cascade;
 mod disturbance;
+mod drain_phase;
 mod excuses;
 mod external;
 mod handover_phase;

@@ -195,7 +195,7 @@ impl Run {
                 Some(length_us) => self.enter(Phase::Handover, length_us),
                 None if self.plan_procedure() => self.enter(Phase::Procedure, SETTLE_US),
                 None if self.repair_for_last_phases() => self.enter(Phase::Repaired, 10 * SETTLE_US),
-                None => self.phase = Phase::Over,
+                None => self.enter_drain_phase(),
             },
             Phase::Repaired => match self.stall_standbys() {
                 Some((stalled, length_us)) => self.enter(Phase::Stalled(stalled), length_us),
@@ -211,6 +211,10 @@ impl Run {
             }
             Phase::LostWal => match self.advance_lost_wal() {
                 Some(length_us) => self.enter(Phase::LostWal, length_us),
+                None => self.enter_drain_phase(),
+            },
+            Phase::Drain(drain) => match self.watch_drain(drain) {
+                Some(drain) => self.enter(Phase::Drain(drain), HEALTH_CHECK_US),
                 None => self.phase = Phase::Over,
             },
             Phase::Procedure => match self.advance_procedure() {
@@ -218,6 +222,13 @@ impl Run {
                 None => self.phase = Phase::Over,
             },
             Phase::Over => {}
+        }
+    }
+
+    fn enter_drain_phase(&mut self) {
+        match self.begin_drain() {
+            Some(drain) => self.enter(Phase::Drain(drain), HEALTH_CHECK_US),
+            None => self.phase = Phase::Over,
         }
     }
 

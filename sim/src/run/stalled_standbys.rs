@@ -42,7 +42,7 @@ impl Run {
             self.step(&Event::Fault(Fault::ReplayPaused(host)));
         }
         if switchover.is_some() {
-            self.step(&Event::Operate(leader, Command::Switchover { to: switchover }));
+            self.step(&Event::Operate(leader, Command::switchover(switchover)));
         }
         Some(stalled)
     }

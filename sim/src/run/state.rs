@@ -1,7 +1,7 @@
 //! The state of a run, from its creation to its outcome.
 
 use super::bias::Bias;
-use super::inquiries::{Inquiries, LostWal, Stalled};
+use super::inquiries::{Drain, Inquiries, LostWal, Stalled};
 use super::losses::{Commit, LostWrites, Reverted};
 use super::outcome::{Counts, Outcome};
 use super::procedure::Simulated;
@@ -128,6 +128,8 @@ pub(super) enum Phase {
     Stalled(Stalled),
     /// The storage of one member loses or damages WAL.
     LostWal,
+    /// A switchover meets a long transaction through a pooler.
+    Drain(Drain),
     /// The run has ended.
     Over,
 }

@@ -37,6 +37,7 @@ pub(crate) fn input_label(input: &Input) -> &'static str {
         Input::Answer(_, Answer::Unknown) => "no answer",
         Input::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
         Input::Answer(_, Answer::Liveness(false)) => "leader unresponsive",
+        Input::Answer(_, Answer::Drained { .. }) => "poolers drained",
         Input::Answer(_, Answer::Granted) => "failsafe grant",
         Input::ReplayBacklog(_) | Input::Reverted(_) => "probe result",
         Input::Answer(..) => "peer answered",
@@ -138,6 +139,12 @@ impl World {
         }
         self.execute_effects(host, effects, output);
         output.possible.push(Event::Wake(host));
+        if !self.hosts[usize::from(host)].has_long_transaction
+            && let Some(drain) = self.open_drain(host)
+        {
+            let answer = Input::Answer(drain.id, self.answer(host, &drain.question));
+            self.step_node(host, answer, output);
+        }
         true
     }
 

@@ -287,7 +287,7 @@ impl World {
             && let Some(host) =
                 (0u8..).zip(&self.hosts).find(|(_, machine)| machine.postgres.process == Process::Primary)
         {
-            events.push(Event::Operate(host.0, Command::Switchover { to: None }));
+            events.push(Event::Operate(host.0, Command::switchover(None)));
         }
         if within(spent.restarts, bounds.restarts) {
             let hosts = (0u8..).zip(&self.hosts).filter(|(_, machine)| machine.running().is_some());

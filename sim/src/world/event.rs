@@ -1,5 +1,6 @@
 //! The events and faults of a simulated world.
 
+use primacy_core::store::Target;
 use primacy_core::{Command, OpId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -253,8 +254,9 @@ impl fmt::Display for Event {
 fn command_text(command: &Command) -> String {
     let loss = |consent: bool| if consent { ", accepting data loss" } else { "" };
     match command {
-        Command::Switchover { to: Some(target) } => format!("switch over to {target}"),
-        Command::Switchover { to: None } => "switch over".into(),
+        Command::Switchover { to: Target::Member(target), .. } => format!("switch over to {target}"),
+        Command::Switchover { to: Target::Site { site }, .. } => format!("switch over to site {site}"),
+        Command::Switchover { to: Target::Best, .. } => "switch over".into(),
         Command::Failover { consent } => format!("become primary{}", loss(*consent)),
         Command::Reinit { consent } => format!("re-clone{}", loss(*consent)),
         Command::Restart => "restart PostgreSQL".into(),

@@ -24,6 +24,8 @@ pub struct Host {
     pub agent: Agent,
     /// A pending fault: the agent will freeze right after its next store request.
     pub freezes_asking: bool,
+    /// A transaction through a pooler stays open. Without one, a drain is answered at once.
+    pub has_long_transaction: bool,
     /// A pending fault: the agent will be killed during its next rewind.
     pub dies_rewinding: bool,
     /// A pending fault: an operator will request a reinit, without accepting data loss, when a rewind fails.

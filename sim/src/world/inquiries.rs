@@ -26,6 +26,12 @@ impl World {
         Some(inquiry.clone())
     }
 
+    /// The drain of the poolers for which the host's node waits.
+    pub(crate) fn open_drain(&self, host: HostId) -> Option<&Inquiry> {
+        let node = self.hosts[usize::from(host)].node()?;
+        node.inquiries().find(|open| matches!(open.question, Question::Drain { .. }))
+    }
+
     /// Sends the request if the inquiry is for a failsafe grant. [`answer`](World::answer) then only supplies its timeout.
     pub(crate) fn request_grant(&mut self, by: HostId, inquiry: &Inquiry, output: &mut StepOutput) {
         if let Question::Grant { ref member, epoch, nonce, ttl, end } = inquiry.question
@@ -62,6 +68,10 @@ impl World {
                 self.live_standby(peer, host).map_or(Answer::Unknown, |_| Answer::Granted)
             }
             (Question::Liveness(..), Some(peer)) => Answer::Liveness(self.answers_probe(peer, host)),
+            (Question::Drain { .. }, _) if self.hosts[usize::from(host)].has_long_transaction => {
+                Answer::Drained { open: BTreeSet::from([1]) }
+            }
+            (Question::Drain { .. }, _) => Answer::Drained { open: BTreeSet::new() },
             _ if self.hosts[usize::from(host)].postgres.stuck => Answer::Unknown,
             (Question::ReplayBytes(_), _) => Answer::ReplayBytes(BACKLOG_MARGIN),
             (Question::Inventory(quorum, _), _) => Answer::Inventory(self.inventory(host, quorum)),

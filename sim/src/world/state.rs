@@ -82,6 +82,7 @@ impl World {
             clock: Clock::default(),
             agent: Agent::Down,
             freezes_asking: false,
+            has_long_transaction: false,
             dies_rewinding: false,
             impatient: false,
             consents: false,

@@ -4,7 +4,7 @@ use crate::config::Address;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// The last known state of one PgBouncer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,24 +45,12 @@ impl PgBouncers {
 
     /// Has each reachable PgBouncer paused, and waits for its open transactions. Call this while the member is still the
     /// primary, because proxies close their sessions to a member that is not.
-    pub async fn drain(&self) -> Drained {
-        let start = Instant::now();
+    pub async fn drain(&self) {
         let mut reports = self.reports.subscribe();
         let limit = reports.borrow().drain_limit;
         self.requests.send_modify(|requests| *requests += 1);
         let request = *self.requests.borrow();
         let is_done = |report: &Report| !report.is_reachable || report.drained >= request;
         let _ = timeout(limit, reports.wait_for(|reports| reports.instances.values().all(is_done))).await;
-        Drained(start.elapsed())
-    }
-}
-
-/// The duration of a drain.
-pub struct Drained(Duration);
-
-impl Drained {
-    /// Whether clients may have written so much meanwhile that another checkpoint would shorten the shutdown.
-    pub fn was_long(&self) -> bool {
-        self.0 > Duration::from_secs(1)
     }
 }

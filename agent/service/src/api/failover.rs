@@ -13,6 +13,7 @@ use crate::store::directory::Directory;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::output::Reply;
+use primacy_core::store::Target;
 use primacy_core::{Command, Node, Position};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -44,8 +45,8 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         // Only Primacy's clients send this field.
         let requested = Requested::Failover { with_reason: fields.0.contains_key("consent") };
         let settings = api.settings.get();
-        let answer =
-            execute(&settings, &api.status, &api.directory, leader.as_deref(), Some(&candidate), requested);
+        let to = Target::Member(candidate.as_str().into());
+        let answer = execute(&settings, &api.status, &api.directory, leader.as_deref(), &to, requested);
         return Ok(answer.await.into());
     }
     if candidate != api.settings.get().name.as_str() {
@@ -144,7 +145,7 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         }
         // `Unknown` means that no leader has emerged yet. The other replies in this arm belong to other
         // commands, and are listed only to keep the match exhaustive.
-        Reply::Reinitializes
+        Reply::Reinitializes | Reply::Postponed(_)
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore

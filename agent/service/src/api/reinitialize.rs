@@ -140,6 +140,7 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
         // and are listed only to keep the match exhaustive.
         Reply::Busy
         | Reply::SwitchedTo(_)
+        | Reply::Postponed(_)
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore

@@ -393,9 +393,14 @@ mod tests {
         let delete = async || call(&api, "DELETE /switchover", None, false).await;
         let not_found = (404, "no switchover is scheduled".to_owned());
         assert_eq!(delete().await, not_found);
-        crate::store::switchover::schedule(&api.store, "a", None, jiff::Timestamp::MAX)
-            .await
-            .expect("written");
+        crate::store::switchover::schedule(
+            &api.store,
+            "a",
+            &primacy_core::store::Target::Best,
+            jiff::Timestamp::MAX,
+        )
+        .await
+        .expect("written");
         assert_eq!(delete().await, (200, "scheduled switchover deleted".to_owned()));
         assert_eq!(delete().await, not_found);
     }

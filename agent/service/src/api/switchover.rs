@@ -12,25 +12,24 @@ use crate::store::{sites, switchover};
 use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
+use primacy_core::store::Target;
 use tokio::sync::watch;
 
 /// The parsed request body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SwitchoverRequest {
     leader: String,
-    candidate: Option<String>,
-    /// The site of the new primary. As in Patroni, a candidate overrides it.
-    site: Option<String>,
+    to: Target,
     at: Option<Timestamp>,
 }
 
 impl SwitchoverRequest {
     /// In maintenance mode the agents take no initiative, so a switchover must be immediate and name its
-    /// candidate.
+    /// candidate or its site.
     fn rejection_while_paused(&self) -> Option<&'static str> {
         match self {
             SwitchoverRequest { at: Some(_), .. } => Some("Can't schedule switchover in the paused state"),
-            SwitchoverRequest { candidate: None, .. } => {
+            SwitchoverRequest { to: Target::Best, .. } => {
                 Some("Switchover is possible only to a specific candidate in a paused state")
             }
             SwitchoverRequest { .. } => None,
@@ -44,13 +43,11 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
 
 /// Schedules the switchover, or runs it and responds with its outcome.
 pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
-    let mut request = parse(body)?;
+    let request = parse(body)?;
     check_members(&request, current_leader(&api.status, &api.directory).as_deref(), &api.directory)?;
-    if let Some(site) = &request.site {
-        let target =
-            sites::switchover_target(&api.directory.get(), &api.status.view(), &request.leader, site);
-        request.candidate =
-            Some(target.map_err(|why| ApiResponse::text(StatusCode::PRECONDITION_FAILED, why))?);
+    if let Target::Site { site } = &request.to {
+        let checked = sites::require_members(&api.directory.get(), site);
+        checked.map_err(|why| ApiResponse::text(StatusCode::PRECONDITION_FAILED, why))?;
     }
     if let Some(text) =
         request.rejection_while_paused().filter(|_| api.status.node_is(primacy_core::Node::is_paused))
@@ -71,11 +68,7 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
         ));
     }
     let store = api.connect_to_store()?;
-    let scheduled = match &request.site {
-        Some(site) => switchover::schedule_to_site(&store, &request.leader, site, at).await,
-        None => switchover::schedule(&store, &request.leader, request.candidate.as_deref(), at).await,
-    };
-    match scheduled {
+    match switchover::schedule(&store, &request.leader, &request.to, at).await {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) if error.may_be_applied() => {
             let text = "Switchover status unknown: it may have been scheduled; check GET /cluster";
@@ -96,18 +89,15 @@ async fn run_now(
 ) -> Answer {
     let Api { status, directory, .. } = &api;
     let settings = &api.settings.get();
-    let candidate = request.candidate.as_deref();
+    let to = &request.to;
     let is_leader = request.leader == settings.name.as_str();
     match api.postgres.clone() {
         Some(postgres) if keeps_transactions && is_leader => {
             let runtime = &api.runtime;
-            PatientSwitchover { settings, status, directory, postgres, runtime, candidate, client }
-                .run()
-                .await
+            PatientSwitchover { settings, status, directory, postgres, runtime, to, client }.run().await
         }
         Some(_) | None => {
-            execute(settings, status, directory, Some(&request.leader), candidate, Requested::Switchover)
-                .await
+            execute(settings, status, directory, Some(&request.leader), to, Requested::Switchover).await
         }
     }
 }
@@ -142,8 +132,8 @@ pub(super) fn parse(body: &[u8]) -> Result<SwitchoverRequest, ApiResponse> {
     if candidate.as_ref() == Some(&leader) {
         return Err(ApiResponse::bad_request("Switchover target and source are the same"));
     }
-    let site = body.text("site").filter(|_| candidate.is_none());
-    Ok(SwitchoverRequest { leader, candidate, site, at })
+    let to = switchover::target(candidate.as_deref(), body.text("site").as_deref());
+    Ok(SwitchoverRequest { leader, to, at })
 }
 
 /// Rejects a request that the cached member keys already show to be impossible. The messages are Patroni's.
@@ -155,7 +145,7 @@ fn check_members(
     let contents = directory.get();
     let text = if leader != Some(&request.leader) {
         "leader name does not match"
-    } else if request.candidate.as_ref().is_some_and(|name| !contents.members.contains_key(name)) {
+    } else if request.to.member().is_some_and(|name| !contents.members.contains_key(name.as_str())) {
         "candidate does not exists"
     } else if contents.members.keys().all(|name| *name == request.leader) {
         "switchover is not possible: cluster does not have members except leader"
@@ -185,9 +175,8 @@ mod tests {
     #[test]
     fn request_must_name_the_leader() {
         let request = |leader: &str, candidate: Option<&str>| SwitchoverRequest {
-            site: None,
             leader: leader.to_owned(),
-            candidate: candidate.map(str::to_owned),
+            to: switchover::target(candidate, None),
             at: None,
         };
         let text = |body: &str| parse(body.as_bytes()).expect_err("a refusal");

@@ -1,14 +1,16 @@
 //! A switchover that aborts no transaction of a pooler. [`Patience`] decides how often and for how long it is tried.
 
-use super::switchover::{Requested, current_leader, leader_changed, prepare, request};
+use super::switchover::{ABORTS_TRANSACTIONS, Requested, conclude, current_leader, leader_changed, prepare};
 use crate::config::Settings;
 use crate::host::clock::now;
 use crate::host::escape::printable;
-use crate::http::{Answer, Outcome};
+use crate::http::Answer;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
-use primacy_core::Time;
+use primacy_core::output::Reply;
 use primacy_core::policy::pooler::Patience;
+use primacy_core::store::Target;
+use primacy_core::{Command, Time};
 use primacy_postgres::{Instant, OpenTransaction, Postgres};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,16 +32,16 @@ pub(crate) struct PatientSwitchover<'a> {
     pub postgres: Postgres,
     /// The runtime on which `postgres` must be queried.
     pub runtime: &'a Handle,
-    pub candidate: Option<&'a str>,
+    pub to: &'a Target,
     /// Closed when the client has disconnected. No further attempt begins then.
     pub client: watch::Sender<()>,
 }
 
 impl PatientSwitchover<'_> {
     pub(crate) async fn run(&self) -> Answer {
-        let PatientSwitchover { settings, status, directory, candidate, .. } = *self;
+        let PatientSwitchover { settings, status, directory, to, .. } = *self;
         let me = Some(settings.name.as_str());
-        if let Err(refusal) = prepare(settings, status, directory, candidate, Requested::Switchover).await {
+        if let Err(refusal) = prepare(settings, status, directory, to, Requested::Switchover).await {
             return refusal;
         }
         let mut patience = Patience::NEW;
@@ -47,15 +49,11 @@ impl PatientSwitchover<'_> {
             if current_leader(status, directory).as_deref() != me {
                 return leader_changed();
             }
-            let Some(attempt) = status.poolers.begin_attempt(patience.drain_limit()) else {
-                return Answer::unavailable(Outcome::Busy, "Switchover failed (another one is in progress)");
+            let command = Command::Switchover { to: to.clone(), drain_limit: Some(patience.drain_limit()) };
+            let pids = match status.command(command).await {
+                Some(Reply::Postponed(pids)) => pids,
+                reply => return conclude(status, directory, me, to, Requested::Switchover, reply).await,
             };
-            let answer = request(status, directory, me, candidate, Requested::Switchover).await;
-            let pids = attempt.postponed_by();
-            drop(attempt);
-            if pids.is_empty() || answer.outcome != Outcome::Refused {
-                return answer;
-            }
             let until = patience.postpone(now());
             let open = self.wait_for_end(&pids, until.unwrap_or_default()).await;
             if until.is_none() || !open.is_empty() || self.client.is_closed() {
@@ -84,7 +82,7 @@ impl PatientSwitchover<'_> {
 }
 
 fn refusal(open: &[OpenTransaction]) -> Answer {
-    let mut reason = "it would abort transactions through PgBouncer".to_owned();
+    let mut reason = ABORTS_TRANSACTIONS.to_owned();
     for session in open.iter().take(NAMED_MAX) {
         let OpenTransaction { pid, user, database, application, client, state, seconds, .. } = session;
         let line = format!(

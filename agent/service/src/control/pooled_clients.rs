@@ -5,15 +5,17 @@ use crate::pgbouncer::{Members, Trial};
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::member_key::field;
+use crate::store::sites;
 use futures_util::future::try_join_all;
 use primacy_core::Name;
+use primacy_core::store::Target;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The time within which all agents notice that a PgBouncer has started or stopped.
 const AGREEMENT_TIME: Duration = Duration::from_secs(3);
 
-/// Checks the `candidate`, or without one, every member that the leader may choose.
+/// Checks every member that the leader may choose.
 ///
 /// # Errors
 /// The reason and the remedy.
@@ -21,7 +23,7 @@ pub(super) async fn check(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
-    candidate: Option<&str>,
+    to: &Target,
 ) -> Result<(), String> {
     let Some(pgbouncer) = settings.pgbouncer.clone().filter(|it| it.config_dir.is_some()) else {
         return Ok(());
@@ -32,7 +34,7 @@ pub(super) async fn check(
     if members.remove(&primary).is_some_and(|leader| leader.role == "standby_leader") {
         return Ok(());
     }
-    members.retain(|name, _| candidate.is_none_or(|it| it == name) && !is_never_promoted(status, name));
+    members.retain(|name, key| sites::is_among(to, name, key) && !is_never_promoted(status, name));
     if members.is_empty() {
         return Ok(());
     }

@@ -18,12 +18,16 @@ use jiff::Timestamp;
 use primacy_core::output::Reply;
 use primacy_core::policy::disk_space::stops_writes;
 use primacy_core::policy::schedule::{Decision, Switchover};
+use primacy_core::store::Target;
 use primacy_core::{Command, Name, Node, Span, Time};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// How often the schedule is compared with the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why a switchover was postponed.
+pub(super) const ABORTS_TRANSACTIONS: &str = "it would abort transactions through PgBouncer";
 
 /// The request that a switchover serves, which determines the wording of the answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,13 +57,14 @@ pub async fn execute(
     status: &StatusHandle,
     directory: &Directory,
     leader: Option<&str>,
-    candidate: Option<&str>,
+    to: &Target,
     requested: Requested,
 ) -> Answer {
-    match prepare(settings, status, directory, candidate, requested).await {
-        Ok(()) => request(status, directory, leader, candidate, requested).await,
-        Err(refusal) => refusal,
+    if let Err(refusal) = prepare(settings, status, directory, to, requested).await {
+        return refusal;
     }
+    let reply = status.command(Command::switchover(to.clone())).await;
+    conclude(status, directory, leader, to, requested, reply).await
 }
 
 /// Checks the preconditions that the core does not know, and lets the candidate warm its cache.
@@ -67,18 +72,22 @@ pub(super) async fn prepare(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
-    candidate: Option<&str>,
+    to: &Target,
     requested: Requested,
 ) -> Result<(), Answer> {
+    if let Target::Site { site } = to {
+        let checked = sites::require_members(&directory.get(), site);
+        checked.map_err(|why| Answer::new(StatusCode::PRECONDITION_FAILED, why))?;
+    }
     let before = current_leader(status, directory);
-    if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, candidate)) {
+    if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, to)) {
         return Err(requested.impossible("the new primary's volume would be full; see `primacy list`"));
     }
-    if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
+    if let Err(reason) = pooled_clients::check(settings, status, directory, to).await {
         return Err(requested.impossible(&reason));
     }
     if requested == Requested::Switchover {
-        crate::warming::before_switchover(settings, status, directory, candidate).await;
+        crate::warming::before_switchover(settings, status, directory, to).await;
     }
     if current_leader(status, directory) != before {
         return Err(leader_changed());
@@ -90,20 +99,21 @@ pub(super) fn leader_changed() -> Answer {
     Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match")
 }
 
-/// Passes the request to the core, and waits for its outcome.
-pub(super) async fn request(
+/// The answer for the core's `reply`, which is `None` if the agent exits.
+pub(super) async fn conclude(
     status: &StatusHandle,
     directory: &Directory,
     leader: Option<&str>,
-    candidate: Option<&str>,
+    to: &Target,
     requested: Requested,
+    reply: Option<Reply>,
 ) -> Answer {
-    match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
+    match reply {
         Some(reply) => {
             if let Reply::SwitchedTo(name) = &reply {
                 directory.wait_for_archiver(name.as_str()).await;
             }
-            let mut answer = answer(&reply, leader, candidate, requested);
+            let mut answer = answer(&reply, leader, to, requested);
             let is_cut_off = |node: &Node| node.is_in_failsafe() || node.failsafe_leader(now()).is_some();
             if reply == Reply::Unknown && status.node_is(is_cut_off) {
                 answer.text += &format!(
@@ -116,15 +126,15 @@ pub(super) async fn request(
     }
 }
 
-/// Whether the `candidate`, or else every standby, would be read-only as the primary.
-fn lacks_space(directory: &Directory, leader: &str, candidate: Option<&str>) -> bool {
+/// Whether every possible new primary would be read-only.
+fn lacks_space(directory: &Directory, leader: &str, to: &Target) -> bool {
     let members = &directory.get().members;
     let level = |name: &str| members.get(name).map(Member::disk_level).unwrap_or_default();
-    let standbys = members.keys().filter(|name| *name != leader && candidate.is_none_or(|it| it == *name));
-    standbys.map(|name| level(name)).min().is_some_and(|best| stops_writes(level(leader), best))
+    let standbys = members.iter().filter(|(name, key)| *name != leader && sites::is_among(to, name, key));
+    standbys.map(|(name, _)| level(name)).min().is_some_and(|best| stops_writes(level(leader), best))
 }
 
-fn answer(reply: &Reply, leader: Option<&str>, candidate: Option<&str>, requested: Requested) -> Answer {
+fn answer(reply: &Reply, leader: Option<&str>, to: &Target, requested: Requested) -> Answer {
     let no_candidate = "no good candidates have been found";
     let verb = if requested == Requested::Switchover { "switched" } else { "failed" };
     match reply {
@@ -132,16 +142,19 @@ fn answer(reply: &Reply, leader: Option<&str>, candidate: Option<&str>, requeste
         Reply::SwitchedTo(name) if Some(name.as_str()) == leader => {
             Answer::unavailable(Outcome::Failed, format!("Switchover failed (\"{name}\" leads again)"))
         }
-        Reply::SwitchedTo(name) => match candidate {
-            Some(wanted) if wanted != name.as_str() => {
+        Reply::SwitchedTo(name) => match to.member() {
+            Some(wanted) if wanted != name => {
                 Answer::new(StatusCode::OK, format!("Switched over to \"{name}\" instead of \"{wanted}\""))
             }
             Some(_) | None => Answer::new(StatusCode::OK, format!("Successfully {verb} over to \"{name}\"")),
         },
-        Reply::Refused(reason) => match requested {
-            Requested::Failover { with_reason: false } => requested.impossible(no_candidate),
+        Reply::Refused(reason) => match (requested, to) {
+            (Requested::Failover { with_reason: false }, _) => requested.impossible(no_candidate),
+            (_, Target::Site { site }) => requested
+                .impossible(&format!("{no_candidate} (no streaming standby in site {site} can be promoted)")),
             _ => requested.impossible(&format!("{no_candidate} ({reason})")),
         },
+        Reply::Postponed(_) => requested.impossible(ABORTS_TRANSACTIONS),
         Reply::NoPrimary => Answer::unavailable(Outcome::Failed, "Switchover failed (there is no primary)"),
         Reply::AlreadyPrimary => {
             Answer::new(StatusCode::BAD_REQUEST, "Switchover target and source are the same")
@@ -214,7 +227,6 @@ impl SwitchoverScheduler {
         if decide(&request, &self.me, is_active_primary(), Timestamp::now(), age) == Decision::Wait {
             return;
         }
-        let site = if request.candidate.is_none() { request.site.clone() } else { None };
         match switchover::remove(client, &request).await {
             Ok(true) => state.maybe_deleted = None,
             // The key was changed or deleted, which the watch will deliver shortly.
@@ -236,25 +248,9 @@ impl SwitchoverScheduler {
             }
             // `Wait` here means that the wall clock was stepped back after the request had become due.
             Decision::Run | Decision::Wait => {
-                let leader = self.me.as_str();
-                let target = site
-                    .map(|site| sites::switchover_target(&directory.get(), &status.view(), leader, &site));
-                match target.transpose() {
-                    Ok(target) => {
-                        let candidate = target.as_deref().or(request.candidate.as_deref());
-                        execute(
-                            &settings.get(),
-                            status,
-                            directory,
-                            Some(leader),
-                            candidate,
-                            Requested::Switchover,
-                        )
-                        .await
-                        .text
-                    }
-                    Err(reason) => reason,
-                }
+                let leader = Some(self.me.as_str());
+                let to = request.target();
+                execute(&settings.get(), status, directory, leader, &to, Requested::Switchover).await.text
             }
         };
         report(status, &format!("{request}: {outcome}"));
@@ -326,7 +322,9 @@ mod tests {
             directory: Directory::default(),
         };
         let scheduler = SwitchoverScheduler { agent, me: "a".into() };
-        switchover::schedule(&client, "a", Some("b"), Timestamp::now()).await.expect("written");
+        switchover::schedule(&client, "a", &Target::Member("b".into()), Timestamp::now())
+            .await
+            .expect("written");
         let request = switchover::read(&client).await.expect("a response");
         scheduler.agent.directory.update(|contents| contents.switchover = request);
         let mut state = PollState::default();
@@ -335,7 +333,7 @@ mod tests {
 
         let node = async {
             let (command, reply, _) = commands.recv().await.expect("a command");
-            assert_eq!(command, Command::Switchover { to: Some("b".into()) });
+            assert_eq!(command, Command::switchover(Target::Member("b".into())));
             reply.send(Reply::SwitchedTo("b".into())).expect("the caller is waiting");
         };
         tokio::join!(scheduler.poll(&mut state, || true), node);
@@ -371,7 +369,8 @@ mod tests {
             ),
         ];
         for (reply, candidate, code, expected) in cases {
-            let actual = answer(&reply, Some("a"), candidate, Requested::Switchover);
+            let actual =
+                answer(&reply, Some("a"), &switchover::target(candidate, None), Requested::Switchover);
             assert_eq!((actual.code.as_u16(), actual.text.as_str()), (code, expected));
             assert_eq!(Answer::received(actual.code, None, expected.into()), actual);
         }
@@ -380,7 +379,7 @@ mod tests {
     #[test]
     fn a_failover_has_its_own_wording() {
         let text = |reply, with_reason| {
-            answer(&reply, Some("a"), Some("b"), Requested::Failover { with_reason }).text
+            answer(&reply, Some("a"), &Target::Member("b".into()), Requested::Failover { with_reason }).text
         };
         let plain = "failover is not possible: no good candidates have been found";
         let why = Refusal::TooFarBehind;

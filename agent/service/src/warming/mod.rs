@@ -17,14 +17,16 @@ use crate::config::Settings;
 use crate::http;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
+use crate::store::sites;
 use futures_util::future::join_all;
+use primacy_core::store::Target;
 
 /// Lets the possible targets of a switchover load the primary's pages. A failure does not prevent the switchover.
 pub(crate) async fn before_switchover(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
-    candidate: Option<&str>,
+    to: &Target,
 ) {
     if settings.warming_rate.is_none() {
         return;
@@ -34,8 +36,9 @@ pub(crate) async fn before_switchover(
     let Some(leader) = contents.leader_name() else { return };
     let targets: Vec<_> = (view.members.iter())
         .filter(|(name, member)| member.priority > 0 && name.as_str() != leader)
-        .filter(|(name, _)| candidate.is_none_or(|it| it == name.as_str()))
-        .filter_map(|(name, _)| Some((name, contents.members.get(name.as_str())?.api_endpoint()?)))
+        .filter_map(|(name, _)| contents.members.get_key_value(name.as_str()))
+        .filter(|(name, key)| sites::is_among(to, name, key))
+        .filter_map(|(name, key)| Some((name, key.api_endpoint()?)))
         .collect();
     let path = if targets.len() == 1 { "/warming?chosen" } else { "/warming" };
     let requests = targets.iter().map(|(member, endpoint)| async move {

@@ -7,12 +7,11 @@ use super::member_key::field;
 use crate::config::Settings;
 use primacy_core::Name;
 use primacy_core::policy::sites::Sites;
-use primacy_core::store::View;
+use primacy_core::store::Target;
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The beginning of the notes' names.
 pub(super) const PREFIX: &str = "sites/";
@@ -60,55 +59,32 @@ pub fn known(settings: &Settings, contents: &Contents) -> Option<Sites> {
     (!members.is_empty()).then(|| Sites::new(settings.cross_site, members))
 }
 
-/// The standby that a switchover to `site` promotes: an electable one if possible, then by priority and by WAL position.
+/// Whether a switchover to `target` may choose the member `name`, which has this `key`.
+pub fn is_among(target: &Target, name: &str, key: &Member) -> bool {
+    target.includes(name, key.get(field::SITE).known().as_deref())
+}
+
+/// Checks that a member runs in `site`.
 ///
 /// # Errors
-/// If no standby there can be promoted. The text begins like Patroni's.
-pub fn switchover_target(
-    contents: &Contents,
-    view: &View,
-    leader: &str,
-    site: &str,
-) -> Result<String, String> {
-    let in_site =
-        || contents.members.iter().filter(|(_, key)| key.get(field::SITE).known().as_deref() == Some(site));
-    if in_site().next().is_none() {
-        let mut sites: Vec<String> =
-            contents.members.values().filter_map(|key| key.get(field::SITE).known()).collect();
-        sites.sort();
-        sites.dedup();
-        let hint = if sites.is_empty() {
-            "no running member has a site".to_owned()
-        } else {
-            format!("the running members are in {}", sites.join(", "))
-        };
-        return Err(format!("switchover is not possible: can not find members in site {site} ({hint})"));
+/// If none does. The text begins like Patroni's.
+pub fn require_members(contents: &Contents, site: &str) -> Result<(), String> {
+    let sites: BTreeSet<String> =
+        contents.members.values().filter_map(|key| key.get(field::SITE).known()).collect();
+    if sites.contains(site) {
+        return Ok(());
     }
-    let ranked =
-        in_site().filter(|(name, key)| *name != leader && key.is_streaming()).filter_map(|(name, key)| {
-            let record = view.members.get(&name.as_str().into()).filter(|record| record.priority > 0)?;
-            let is_listed = view
-                .quorum_record
-                .as_ref()
-                .is_some_and(|rule| rule.quorum.members.contains_key(&record.name));
-            let is_direct = key.tags().replicate_from().is_none() && !key.is_set(field::DELAYED_REPLAY);
-            Some((
-                is_listed,
-                is_direct && record.may_acknowledge(),
-                record.priority,
-                key.get(field::XLOG_LOCATION).known(),
-                Reverse(name),
-            ))
-        });
-    let best = ranked.max().map(|(.., Reverse(name))| name.clone());
-    best.ok_or_else(|| format!("switchover is not possible: no good candidates have been found (no streaming standby in site {site} can be promoted)"))
+    let hint = if sites.is_empty() {
+        "no running member has a site".to_owned()
+    } else {
+        format!("the running members are in {}", Vec::from_iter(sites).join(", "))
+    };
+    Err(format!("switchover is not possible: can not find members in site {site} ({hint})"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::store::Record;
-    use primacy_core::{Config, Span};
     use serde_json::json;
 
     #[test]
@@ -124,31 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn a_switchover_to_a_site_takes_its_best_standby() {
+    fn a_site_without_members_is_refused_with_the_known_ones() {
         let mut contents = Contents::default();
-        let mut view = View::default();
-        for (name, site, priority, state) in [
-            ("a", "east", 1, ""),
-            ("b", "west", 1, "streaming"),
-            ("c", "west", 2, "streaming"),
-            ("d", "west", 9, ""),
-            ("e", "north", 0, "streaming"),
-        ] {
-            contents.update_member(
-                name,
-                json!({"site": site, "replication_state": state}).to_string().as_bytes(),
-            );
-            let defaults = Config::new(name.into(), Span::secs(5));
-            let record = json!({"name": name, "copy": 1, "priority": priority, "sync_priority": defaults.sync_priority});
-            view.put(
-                Record::Member(serde_json::from_value(record).expect("a member record")),
-                primacy_core::Revision(1),
-            );
+        for (name, site) in [("a", "west"), ("b", "west"), ("c", "east")] {
+            contents.update_member(name, json!({"site": site}).to_string().as_bytes());
         }
-        let target = |site| switchover_target(&contents, &view, "a", site);
-        assert_eq!(target("west").as_deref(), Ok("c"));
-        assert!(target("north").is_err_and(|why| why.contains("no streaming standby in site north")));
-        assert!(target("east").is_err());
-        assert!(target("south").is_err_and(|why| why.ends_with("are in east, north, west)")));
+        assert_eq!(require_members(&contents, "west"), Ok(()));
+        assert!(require_members(&contents, "south").is_err_and(|why| why.ends_with("are in east, west)")));
     }
 }

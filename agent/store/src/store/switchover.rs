@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, StoreError, Write};
 use jiff::Timestamp;
+use primacy_core::store::Target;
 use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
@@ -38,6 +39,20 @@ impl ScheduledSwitchover {
         }
         Some(ScheduledSwitchover { leader, candidate, site: text("site").map(str::to_owned), at, revision })
     }
+
+    /// The members among which it chooses.
+    pub fn target(&self) -> Target {
+        target(self.candidate.as_deref(), self.site.as_deref())
+    }
+}
+
+/// The target of a request. As in Patroni, a candidate overrides a site.
+pub fn target(candidate: Option<&str>, site: Option<&str>) -> Target {
+    match (candidate, site) {
+        (Some(name), _) => Target::Member(name.into()),
+        (None, Some(site)) => Target::Site { site: site.to_owned() },
+        (None, None) => Target::Best,
+    }
 }
 
 impl fmt::Display for ScheduledSwitchover {
@@ -56,26 +71,15 @@ impl fmt::Display for ScheduledSwitchover {
 pub async fn schedule(
     store: &impl Backend,
     leader: &str,
-    candidate: Option<&str>,
+    to: &Target,
     at: Timestamp,
 ) -> Result<(), StoreError> {
-    put(store, json!({"leader": leader, "member": candidate, "scheduled_at": at.to_string()})).await
-}
-
-/// Like [`schedule`], for the best standby of `site` at that time.
-///
-/// # Errors
-/// If the store did not confirm the write.
-pub async fn schedule_to_site(
-    store: &impl Backend,
-    leader: &str,
-    site: &str,
-    at: Timestamp,
-) -> Result<(), StoreError> {
-    put(store, json!({"leader": leader, "site": site, "scheduled_at": at.to_string()})).await
-}
-
-async fn put(store: &impl Backend, value: Value) -> Result<(), StoreError> {
+    let value = match to {
+        Target::Site { site } => json!({"leader": leader, "site": site, "scheduled_at": at.to_string()}),
+        Target::Member(_) | Target::Best => {
+            json!({"leader": leader, "member": to.member(), "scheduled_at": at.to_string()})
+        }
+    };
     let put = Write::Put(store.paths().patroni(KEY), value.to_string().into_bytes());
     store.compare_and_swap(Vec::new(), vec![put], REQUEST_TIMEOUT).await.map(drop)
 }

@@ -38,7 +38,7 @@ impl Trial {
         match kind {
             Kind::Switchover => {
                 let to = self.switchover_candidate();
-                self.apply(&Event::Operate(primary, Command::Switchover { to }));
+                self.apply(&Event::Operate(primary, Command::switchover(to)));
             }
             Kind::AgentStop => self.apply(&Event::Operate(primary, Command::Shutdown)),
             Kind::AgentCrash => {

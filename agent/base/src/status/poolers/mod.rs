@@ -43,14 +43,6 @@ pub struct OpenTransactions {
     pub pids: BTreeSet<u32>,
 }
 
-/// The progress of a switchover that must not abort transactions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Attempt {
-    limit: Span,
-    /// The processes whose transactions have postponed it.
-    postponed_by: BTreeSet<u32>,
-}
-
 /// The state that the REST API, the shutdown and the tasks for PgBouncer share.
 #[derive(Clone, Default)]
 pub struct Poolers {
@@ -62,16 +54,6 @@ pub struct Poolers {
     pub roles: watch::Sender<Option<Arc<Roles>>>,
     accepted: watch::Sender<BTreeMap<u64, Entry>>,
     refused: watch::Sender<BTreeMap<u64, Entry>>,
-    attempt: watch::Sender<Option<Attempt>>,
-}
-
-/// The result of [`Poolers::drain`].
-#[derive(Debug)]
-pub struct Drain {
-    /// Clients may have written so much meanwhile that another checkpoint would shorten the shutdown.
-    pub was_long: bool,
-    /// The processes whose transactions the present switchover must not abort.
-    pub obstacles: BTreeSet<u32>,
 }
 
 impl Poolers {
@@ -127,10 +109,9 @@ impl Poolers {
         self.request.send_replace(Some(request));
     }
 
-    /// Has all poolers paused, and waits for their open transactions. Call this while the member is still the primary.
-    pub async fn drain(&self, pgbouncers: &PgBouncers) -> Drain {
-        let start = Instant::now();
-        let limit = self.attempt.borrow().as_ref().map(|attempt| attempt.limit);
+    /// Has all poolers paused, and waits for their open transactions. With a `limit`, the wait ends at the first one that outlasts
+    /// it. Returns the server processes of those that remain.
+    pub async fn drain(&self, pgbouncers: &PgBouncers, limit: Option<Span>) -> BTreeSet<u32> {
         let id = jiff::Timestamp::now().as_microsecond().unsigned_abs();
         self.announce(DrainRequest::new(id, limit));
         let _announced = Clears(&self.request);
@@ -142,8 +123,7 @@ impl Poolers {
             _ = async { tokio::join!(pgbouncers.drain(), proxies) } => {}
             () = obstacle, if limit.is_some() => {}
         }
-        let obstacles = if limit.is_some() { self.open.borrow().pids.clone() } else { BTreeSet::new() };
-        Drain { was_long: start.elapsed() > Duration::from_secs(1), obstacles }
+        self.open.borrow().pids.clone()
     }
 
     async fn wait_for_proxy(&self, report: PoolerReport, request: u64) {
@@ -159,36 +139,6 @@ impl Poolers {
                 "a proxy has not drained its PgBouncer within drain_timeout; the shutdown aborts its open transactions"
             );
         }
-    }
-
-    /// Makes the drains wait only for `limit`, and report their obstacles, until the result is dropped. Returns `None` during
-    /// another such attempt.
-    pub fn begin_attempt(&self, limit: Span) -> Option<PatientAttempt<'_>> {
-        let has_begun = self.attempt.send_if_modified(|attempt| {
-            let is_free = attempt.is_none();
-            attempt.get_or_insert(Attempt { limit, postponed_by: BTreeSet::new() });
-            is_free
-        });
-        has_begun.then(|| PatientAttempt(Clears(&self.attempt)))
-    }
-
-    /// Records that these obstacles are about to postpone the switchover.
-    pub fn note_postponed(&self, pids: BTreeSet<u32>) {
-        self.attempt.send_modify(|attempt| {
-            if let Some(attempt) = attempt {
-                attempt.postponed_by = pids;
-            }
-        });
-    }
-}
-
-/// One attempt of a switchover that must not abort transactions.
-pub struct PatientAttempt<'a>(Clears<'a, Attempt>);
-
-impl PatientAttempt<'_> {
-    /// The processes whose transactions have postponed the switchover.
-    pub fn postponed_by(&self) -> BTreeSet<u32> {
-        self.0.0.borrow().as_ref().map(|attempt| attempt.postponed_by.clone()).unwrap_or_default()
     }
 }
 
@@ -215,7 +165,7 @@ mod tests {
     }
 
     /// Runs a drain, which proxy 1 answers with `open` transactions and this `key`. Returns its result and duration.
-    async fn drain(poolers: &Poolers, key: KeyState, open: &[u32]) -> (Drain, Duration) {
+    async fn drain(poolers: &Poolers, key: KeyState, open: &[u32]) -> (BTreeSet<u32>, Duration) {
         let start = Instant::now();
         let answer = async {
             let request = poolers.request.subscribe().wait_for(Option::is_some).await.map(|it| *it);
@@ -223,7 +173,7 @@ mod tests {
             poolers.record(PoolerReport { drained, open: open.to_vec(), ..report(1) }, key);
         };
         let pgbouncers = PgBouncers::default();
-        let (result, ()) = tokio::join!(poolers.drain(&pgbouncers), answer);
+        let (result, ()) = tokio::join!(poolers.drain(&pgbouncers, None), answer);
         (result, start.elapsed())
     }
 
@@ -238,13 +188,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn open_transactions_are_obstacles_only_during_an_attempt() {
+    async fn only_a_proxy_with_a_valid_key_reports_open_transactions() {
         let poolers = Poolers::default();
         poolers.record(report(1), KeyState::Current);
-        assert_eq!(drain(&poolers, KeyState::Current, &[7]).await.0.obstacles, BTreeSet::new());
-        let attempt = poolers.begin_attempt(Span::secs(1));
-        assert!(attempt.is_some() && poolers.begin_attempt(Span::secs(1)).is_none());
-        assert_eq!(drain(&poolers, KeyState::Current, &[7]).await.0.obstacles, BTreeSet::from([7]));
-        assert_eq!(drain(&poolers, KeyState::Refused, &[7]).await.0.obstacles, BTreeSet::new());
+        assert_eq!(drain(&poolers, KeyState::Current, &[7]).await.0, BTreeSet::from([7]));
+        assert_eq!(drain(&poolers, KeyState::Refused, &[7]).await.0, BTreeSet::new());
     }
 }

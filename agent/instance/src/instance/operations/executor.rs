@@ -8,7 +8,7 @@ use super::script::Failures;
 use super::set_aside::{set_aside, set_aside_leftovers};
 use super::stop_lease::StopLease;
 use super::{bootstrap, hooks, major, restore, standby_cluster};
-use crate::host::clock::{duration, instant, now, sleep};
+use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
@@ -25,7 +25,7 @@ use primacy_core::policy::restore::RESTORED;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
 use primacy_core::role::{DemotionReason, Role};
-use primacy_core::{DataDirId, Input, Node, Span};
+use primacy_core::{DataDirId, Node, Span};
 use primacy_postgres::{Instant, SyncStandbys, Upstream, files, names};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -33,9 +33,6 @@ use std::rc::Rc;
 
 /// The part of a stop's timeout that is reserved for killing the processes that have not exited.
 const KILL_RESERVE: Span = Span::secs(1);
-
-/// The core does not postpone a switchover while the agent exits, and does not say so.
-const POSTPONE_TIMEOUT: Span = Span::secs(1);
 
 /// Performs one operation at a time.
 pub(crate) struct Executor {
@@ -278,7 +275,7 @@ impl Executor {
         self.primary.initialize(operation).await
     }
 
-    /// Writes a checkpoint and drains PgBouncer. After a long drain the checkpoint is repeated, so that the shutdown stays short.
+    /// Writes the checkpoint that shortens a shutdown.
     async fn prepare_stop(&self, by: Instant) -> Result<(), Failure> {
         let ctx = &self.ctx;
         let postgres = &self.ctx.postgres;
@@ -293,32 +290,7 @@ impl Executor {
             written = postgres.checkpoint(by).await;
         }
         self.stop_lease.extend(&self.guard).await;
-        if !is_primary {
-            return written.map_err(failure);
-        }
-        let drain = ctx.status.poolers.drain(&ctx.status.pgbouncer).await;
-        if !drain.obstacles.is_empty() && self.postpone_switchover(drain.obstacles).await {
-            return Ok(());
-        }
-        if drain.was_long {
-            written = postgres.checkpoint_until_short(by).await;
-        }
         written.map_err(failure)
-    }
-
-    /// Asks the core to keep the transactions of these server processes, and returns whether it does.
-    async fn postpone_switchover(&self, pids: BTreeSet<u32>) -> bool {
-        let status = &self.ctx.status;
-        let mut changes = status.node_changed.subscribe();
-        status.poolers.note_postponed(pids);
-        status.tell(Input::PostponeSwitchover);
-        // The message must arrive before the result of this operation.
-        let postponed = async {
-            while status.node_is(Node::is_preparing_switchover) {
-                let _ = changes.changed().await;
-            }
-        };
-        tokio::time::timeout(duration(POSTPONE_TIMEOUT), postponed).await.is_ok()
     }
 
     /// Delays the start of a standby that keeps exiting, unless the leader fails meanwhile: the election may need it.

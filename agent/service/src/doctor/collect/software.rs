@@ -6,8 +6,10 @@ use crate::doctor::facts::Fact;
 use crate::doctor::software::{databases, problems};
 use crate::http::{self, Connection};
 use crate::store::directory::{self, Contents};
+use crate::store::sites;
 use futures_util::future::join_all;
 use hyper::Method;
+use primacy_core::store::Target;
 use primacy_postgres::SoftwareReport;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,16 +43,11 @@ async fn ask(rest: &Rest, member: &directory::Member) -> Option<Fact<SoftwareRep
     serde_json::from_str(&response.await.ok()?.1).ok()
 }
 
-/// The problems of the `candidate`, or else of every standby that can be promoted.
-pub async fn switchover_warnings(
-    contents: &Contents,
-    rest: &Rest,
-    leader: &str,
-    candidate: Option<&str>,
-) -> Vec<String> {
+/// The problems of the named member, or else of every standby that the switchover can choose.
+pub async fn switchover_warnings(contents: &Contents, rest: &Rest, leader: &str, to: &Target) -> Vec<String> {
     let asked = contents.members.iter().filter(|(name, key)| {
         let is_promotable = key.state == "running" && !key.tags().forbid_failover();
-        *name == leader || candidate.map_or(is_promotable, |chosen| chosen == *name)
+        *name == leader || (sites::is_among(to, name, key) && (is_promotable || to.member().is_some()))
     });
     let mut reports = query(rest, asked).await;
     let primary = reports.remove(leader).and_then(Result::ok);

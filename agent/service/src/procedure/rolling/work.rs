@@ -8,6 +8,7 @@ use crate::status::restart::RestartConditions;
 use crate::store::procedure::update;
 use primacy_core::Name;
 use primacy_core::policy::procedure::{Goal, Procedure, Restart, Stage};
+use primacy_core::store::Target;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -112,13 +113,12 @@ pub(crate) async fn restart(
 pub(crate) async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
     let Handles { settings, status, directory, .. } = agent;
     let settings = settings.get();
-    let candidate = Some(candidate.as_str());
+    let to = Target::Member(candidate.clone());
     let me = Some(settings.name.as_str());
     if switchover::current_leader(status, directory).as_deref() != me {
         return Ok(());
     }
-    let answer =
-        switchover::execute(&settings, status, directory, me, candidate, Requested::Switchover).await;
+    let answer = switchover::execute(&settings, status, directory, me, &to, Requested::Switchover).await;
     if answer.outcome == Outcome::Done { Ok(()) } else { Err(answer) }
 }
 

@@ -59,11 +59,7 @@ fn record() -> impl Strategy<Value = Record> {
             priority: 1,
             sync_priority: 1
         })),
-        (epoch(), option::of(name())).prop_map(|(epoch, to)| Record::Switchover(Switchover {
-            epoch,
-            to,
-            refused: None
-        })),
+        (epoch(), option::of(name())).prop_map(|(epoch, to)| Record::Switchover(Switchover::new(epoch, to))),
         (name(), option::of(any::<u64>().prop_map(SystemId))).prop_map(|(by, system)| {
             Record::Initialize(Initialize { by, boot: Incarnation(3), system, foreign: false })
         }),

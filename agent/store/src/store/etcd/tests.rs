@@ -119,7 +119,7 @@ fn records_round_trip() {
         system: Some(SystemId(7_400_000_000_000_000_000)),
         foreign: false,
     };
-    let switchover = Switchover { epoch: Epoch(2), to: Some(name("b")), refused: None };
+    let switchover = Switchover::new(Epoch(2), Some(name("b")));
     let released = Some(Released { end: Some(Lsn(9)), to: None });
     let records = [
         lease_record(released),
