@@ -58,6 +58,8 @@ mod exports;
 #[cfg(feature = "serde")]
 pub mod journal;
 
+pub mod guard;
+
 pub mod policy;
 
 mod node;

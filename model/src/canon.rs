@@ -134,8 +134,8 @@ fn walk_host(world: &mut World, host: HostId, t: &mut dyn Walker) {
         t.due(&mut operation.until);
         visit_persistent_state(&mut operation.saved, t);
     }
-    if let SimGuard::Armed { until, .. } = &mut machine.guard {
-        t.kill_deadline(until);
+    if let SimGuard::Running(fence) = &mut machine.guard {
+        fence.visit_deadlines(&mut |deadline| t.kill_deadline(deadline));
     }
     visit_persistent_state(&mut machine.saved, t);
     match &mut machine.agent {

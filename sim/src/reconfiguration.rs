@@ -10,8 +10,8 @@ use crate::plan::{CHANGE_SEEDS, PlanSettings, name};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
-use crate::world::host::SimGuard;
 use crate::world::layout::HOSTS_MAX;
+use primacy_core::Guard;
 use primacy_core::instance::Instance;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::{Config, Input, Node, Role, Span, Time};
@@ -198,7 +198,7 @@ impl Reconfiguration {
                 *failsafe = node.lease_deadline().unwrap_or_default().max(*failsafe);
             }
             let Some(lease) = &world.store.view.lease else { continue };
-            let SimGuard::Armed { epoch, until } = machine.guard else { continue };
+            let Guard::Armed { epoch, until } = machine.guard.status() else { continue };
             let leads = lease.holder == *world.setup.name(host) && lease.epoch == epoch;
             let exempt = until == NEVER || until <= *failsafe || world.record.forgotten.is_some();
             if !leads || exempt || !machine.postgres.can_acknowledge() {
@@ -294,6 +294,7 @@ fn is_in_effect(actual: &Config, wanted: &Config, ignore_timings: bool) -> bool 
 mod tests {
     use super::*;
     use crate::world::fixtures::with_primary;
+    use crate::world::host::SimGuard;
     use primacy_core::instance::PersistentState;
     use primacy_core::{Epoch, Incarnation};
     use std::sync::Arc;
@@ -316,7 +317,7 @@ mod tests {
         let mut changes = Reconfiguration::new(0, &PlanSettings::quiet(5_000), 0);
         let mut world = with_primary();
         for (until, violates) in [(5_000_000, false), (5_000_001, true)] {
-            world.host(0).guard = SimGuard::Armed { epoch: Epoch(1), until: Time(until) };
+            world.host(0).guard = SimGuard::armed(Epoch(1), Time(until));
             assert_eq!(changes.check_lease(&world).is_err(), violates);
         }
     }

@@ -6,6 +6,7 @@ use crate::world::World;
 use crate::world::event::{Event, Fault, HostId, Site, name};
 use crate::world::host::{Agent, Host, SimGuard};
 use crate::world::postgres::Process;
+use primacy_core::Guard;
 use primacy_core::Role;
 
 /// A recorded run continues this long after a violation to show its consequences, in microseconds.
@@ -189,12 +190,12 @@ impl Lane {
             None if holds => {}
             None => self.authority.record(now, None),
         }
-        match machine.guard {
-            SimGuard::Armed { epoch, until } => {
+        match machine.guard.status() {
+            Guard::Armed { epoch, until } => {
                 let state = ("fence", format!("guard armed for epoch {epoch}"));
                 self.fence.record_until(now, Some(state), machine.clock.when(until));
             }
-            SimGuard::Dead | SimGuard::Idle => self.fence.record(now, None),
+            Guard::Lost | Guard::Idle => self.fence.record(now, None),
         }
     }
 

@@ -4,9 +4,10 @@ use crate::engine::Engine;
 use crate::plan::{Plan, name};
 use crate::reconfiguration;
 use crate::run::{Counts, Outcome};
-use crate::world::host::{Agent, SimGuard};
+use crate::world::host::Agent;
 use crate::world::postgres::Process;
 use crate::world::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION, World};
+use primacy_core::Guard;
 use primacy_core::Time;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -80,10 +81,10 @@ pub fn hosts(world: &World) -> Vec<String> {
             us => format!("{:.3}s left", us as f64 / 1e6),
         };
         let lease = machine.node().and_then(|node| node.lease_deadline()).map_or("none".to_owned(), left);
-        let guard = match machine.guard {
-            SimGuard::Dead => "dead".to_owned(),
-            SimGuard::Idle => "idle".to_owned(),
-            SimGuard::Armed { epoch, until } => {
+        let guard = match machine.guard.status() {
+            Guard::Lost => "dead".to_owned(),
+            Guard::Idle => "idle".to_owned(),
+            Guard::Armed { epoch, until } => {
                 format!("armed for epoch {epoch}, {}", left(until))
             }
         };

@@ -7,7 +7,7 @@
 //! deadline passes, the guard kills every PostgreSQL process, or suspends them while the agent finds out
 //! whether another member has taken over.
 //!
-//! - [`server`] is the guard process: one event loop with the states idle and armed.
+//! - [`server`] is the guard process: one event loop around [`primacy_core::guard::Fence`], which makes the decisions.
 //! - [`kill`] finds and kills the processes of an instance. The agent uses it too, if the guard has died.
 //! - `broadcast` makes the kernel kill all sessions if the guard dies.
 //! - `tracer` keeps suspended processes stopped where no cgroup freezes them, and `silence` lets their clients notice.
@@ -18,17 +18,11 @@
 //! - [`exec`] replaces the program of a running guard or agent, and [`socket`] addresses their sockets.
 //! - [`kernel`] checks the required kernel features.
 //!
-//! The guard's rules, most important first:
+//! [`primacy_core::guard`] lists the guard's rules. This crate adds two:
 //!
-//! 1. The guard stays armed until it has confirmed that no PostgreSQL process remains. A process that cannot
-//!    be inspected counts as running.
-//! 2. The kill deadline only moves forward, and only for the epoch that the guard is armed for. The exception
-//!    is [`NEVER`](server::NEVER), which any deadline may replace.
-//! 3. PostgreSQL is started as a primary only while the guard is armed for that epoch, and otherwise only in
-//!    recovery. If it leaves recovery while the guard is idle, it is killed.
-//! 4. Only one agent is connected at a time. A new connection closes the old one, so an agent that resumes
-//!    after a freeze cannot interfere.
-//! 5. After the kill deadline, only a later deadline for the same epoch lets PostgreSQL run again.
+//! - A process that cannot be inspected counts as running.
+//! - Only one agent is connected at a time. A new connection closes the old one, so an agent that resumes after a freeze cannot
+//!   interfere.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod broadcast;

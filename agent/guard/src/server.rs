@@ -1,48 +1,50 @@
 //! The guard process: a single event loop. Only the watchdog and the log have their own threads, because both
 //! can block.
 
+mod connection;
+mod decisions;
 mod fencing;
 mod handover;
 mod options;
 mod session_watch;
+mod start;
 mod suspension;
 
 use crate::broadcast::Broadcast;
 use crate::cgroup;
 use crate::cgroup::Group;
-use crate::clock::now_us;
+use crate::clock::{now, now_us};
 use crate::exec;
 use crate::kill::{Instance, STILL_EXITING};
 use crate::load::Load;
 use crate::log;
 use crate::priority::Priority;
 use crate::proc::Proc;
-use crate::protocol::{AgentMessage, GuardMessage, Response, VERSION};
+use crate::protocol::{GuardMessage, Response, VERSION};
 use crate::silence::Silence;
 use crate::socket::ShortPath;
 use crate::tracer::Tracer;
 use crate::watchdog::Watchdog;
-use crate::wire::{KillReason, Notification, Request, Start, Status, Upgrade};
+use crate::wire::{Notification, Request, Status, Upgrade};
+use connection::Agent;
 use handover::Handover;
+use primacy_core::guard::{Fence, Input, Stage};
+use primacy_core::{Epoch, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock, inotify};
 use rustix::io::Errno;
 use rustix::mm::MlockAllFlags;
-use rustix::process::{
-    Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, getrlimit, pidfd_open, setrlimit, wait,
-};
+use rustix::process::{Resource, Rlimit, WaitOptions, getrlimit, wait};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
 use session_watch::{Intervals, SessionWatch};
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::CommandExt;
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -50,7 +52,7 @@ use std::time::Duration;
 pub use options::{LOCK, LOG, Options, SOCKET, WITHOUT_AGENT};
 
 /// A kill deadline that never expires. In maintenance mode it lets PostgreSQL outlive its agent.
-pub const NEVER: u64 = 1 << 62;
+pub const NEVER: u64 = primacy_core::pause::NEVER.0;
 /// The reason for degraded fencing when the guard is not the postmaster's parent.
 const STARTED_MANUALLY: &str = "PostgreSQL was started manually and would survive if the guard died";
 /// How often an armed guard lists the processes. It samples the CPU load at the shorter interval once a renewal is overdue.
@@ -67,8 +69,6 @@ const IDLE_EXIT_US: u64 = 30_000_000;
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Set when the guard receives SIGTERM, SIGINT or SIGHUP.
 static TERMINATE: AtomicBool = AtomicBool::new(false);
-/// The maximum length of a request in bytes. A longer line closes the connection.
-const LINE_MAX: usize = 1 << 16;
 
 /// Runs the guard until it has had neither an agent nor a PostgreSQL to supervise for 30 seconds.
 ///
@@ -161,28 +161,6 @@ fn lock(run_dir: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// PostgreSQL may run in recovery only.
-    Idle,
-    /// PostgreSQL may be a primary in `epoch`, and is killed at `until` (microseconds since boot).
-    Armed { epoch: u32, until: u64 },
-}
-
-/// The progress of fencing the current instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Running,
-    /// The processes were stopped ahead of the deadline. A lease renewal resumes them.
-    Stopped,
-    /// The processes are frozen or traced, because the deadline has passed. A lease renewal before `kill_at` resumes them.
-    Suspended {
-        kill_at: u64,
-    },
-    /// Every process has received SIGKILL. None can commit, but they still hold shared memory.
-    Signalled,
-}
-
 struct Guard {
     data_dir: PathBuf,
     watchdog: Watchdog,
@@ -190,7 +168,7 @@ struct Guard {
     lock_path: PathBuf,
     listener: UnixListener,
     agent: Option<Agent>,
-    state: State,
+    fence: Fence,
     proc: Arc<Proc>,
     instance: Instance,
     group: Result<Arc<Group>, String>,
@@ -211,15 +189,10 @@ struct Guard {
     /// The reason why the inotify watch could not be created. The file is then checked once a second.
     watch_error: Option<String>,
     sessions: SessionWatch,
-    stage: Stage,
-    /// The end of a suspension that the agent has requested before the guard has reached its deadline.
-    requested_suspension: Option<u64>,
     tracer: Tracer,
     silence: Silence,
     /// During an unfinished kill: the notification to send when all processes have exited.
     pending_notification: Option<Notification>,
-    /// When the deadline was last extended, in microseconds since boot.
-    renewed: u64,
     /// The CPU load, monitored only if the guard lacks real-time priority.
     load: Option<Load>,
     broadcast: Option<Broadcast>,
@@ -257,19 +230,6 @@ fn new_timer() -> io::Result<OwnedFd> {
     Ok(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?)
 }
 
-struct Agent {
-    stream: UnixStream,
-    buffer: Vec<u8>,
-    /// The agent may ask for a suspension.
-    suspends: bool,
-}
-
-impl Agent {
-    fn new(stream: UnixStream, buffer: Vec<u8>) -> Agent {
-        Agent { stream, buffer, suspends: false }
-    }
-}
-
 impl Guard {
     fn new(options: &Options, lock: File) -> io::Result<Guard> {
         let inherited = (Priority::current(), getrlimit(Resource::Nofile));
@@ -293,7 +253,7 @@ impl Guard {
             lock_path: options.run_dir.join(LOCK),
             listener,
             agent: None,
-            state: State::Idle,
+            fence: Fence::IDLE,
             proc,
             instance,
             group,
@@ -305,12 +265,9 @@ impl Guard {
             promotion_watch: None,
             watch_error: None,
             sessions: SessionWatch::default(),
-            stage: Stage::Running,
-            requested_suspension: None,
             tracer: Tracer::default(),
             silence: Silence::default(),
             pending_notification: None,
-            renewed: 0,
             load: realtime.is_err().then(Load::open),
             broadcast: broadcast.ok(),
             registration_failed: false,
@@ -322,7 +279,7 @@ impl Guard {
 
     fn is_unused(&self) -> bool {
         let watches =
-            self.postmaster.is_some() || self.state != State::Idle || self.pending_notification.is_some();
+            self.postmaster.is_some() || self.fence.armed().is_some() || self.pending_notification.is_some();
         // Also wait for the watchdog thread, because exiting with the device still open would reset the host.
         self.agent.is_none() && !watches && self.watchdog.is_settled()
     }
@@ -333,7 +290,7 @@ impl Guard {
         self.continue_kill();
         self.enforce_deadline();
         self.stop_if_overloaded();
-        if self.stage == Stage::Running {
+        if self.fence.stage() == Stage::Running {
             self.tracer.release();
         }
         reap();
@@ -356,7 +313,7 @@ impl Guard {
         if self.released {
             return;
         }
-        self.kill_if_abandoned();
+        self.enforce_deadline();
         if ready.session {
             self.sessions.read();
         }
@@ -369,24 +326,24 @@ impl Guard {
     }
 
     fn intervals(&self) -> Intervals {
-        if self.state == State::Idle { IDLE_INTERVALS } else { ARMED_INTERVALS }
+        if self.fence.armed().is_none() { IDLE_INTERVALS } else { ARMED_INTERVALS }
     }
 
     /// The longest wait in microseconds for the conditions that no descriptor reports.
     fn longest_wait(&self) -> u64 {
-        match self.state {
-            _ if self.pending_notification.is_some() => 0,
-            _ if matches!(self.stage, Stage::Suspended { .. }) => {
-                self.silence.time_left().unwrap_or(u64::MAX)
-            }
-            _ if self.stage == Stage::Running && !self.tracer.is_idle() => DETACH_INTERVAL_US,
-            State::Armed { until, .. } if self.load.is_some() => {
-                self.renewed.midpoint(until).saturating_sub(now_us()).max(ARMED_INTERVALS.busy)
-            }
-            State::Idle if self.promotion_watch.is_none() || self.last_kill_error.is_some() => {
-                IDLE_INTERVALS.busy
-            }
-            State::Armed { .. } | State::Idle => u64::MAX,
+        if self.pending_notification.is_some() {
+            return 0;
+        }
+        if self.fence.is_suspended() {
+            return self.silence.time_left().unwrap_or(u64::MAX);
+        }
+        if self.fence.stage() == Stage::Running && !self.tracer.is_idle() {
+            return DETACH_INTERVAL_US;
+        }
+        match self.fence.renewal_overdue_at() {
+            Some(overdue) if self.load.is_some() => overdue.since(now()).0.max(ARMED_INTERVALS.busy),
+            None if self.promotion_watch.is_none() || self.last_kill_error.is_some() => IDLE_INTERVALS.busy,
+            Some(_) | None => u64::MAX,
         }
     }
 
@@ -425,10 +382,6 @@ impl Guard {
         }
     }
 
-    fn deadline_expired(&self) -> bool {
-        matches!(self.state, State::Armed { until, .. } if now_us() >= until)
-    }
-
     /// Kills PostgreSQL if it is promoted while the guard is idle.
     ///
     /// A promotion removes `standby.signal` before its first write. The file is checked in every iteration,
@@ -439,13 +392,13 @@ impl Guard {
             let mut reader = inotify::Reader::new(watch, &mut buffer);
             while reader.next().is_ok() {}
         }
-        if self.postmaster.is_none() || self.found_as_primary || self.state != State::Idle {
+        if self.postmaster.is_none() || self.found_as_primary || self.fence.armed().is_some() {
             // Skip the check of `standby.signal`. An armed guard in particular must not access storage, which
             // may hang past the kill deadline.
             return;
         }
         if !self.data_dir.join("standby.signal").exists() {
-            self.kill_unrequested(KillReason::Promotion);
+            self.report(Input::Promoted);
         }
     }
 
@@ -453,7 +406,7 @@ impl Guard {
     /// the PostgreSQL of a new member at the same path for its own. Accesses storage only without a kill deadline.
     fn is_superseded(&self) -> bool {
         let busy = self.agent.is_some() || self.postmaster.is_some() || self.pending_notification.is_some();
-        if busy || self.has_deadline() || !self.watchdog.is_settled() {
+        if busy || self.fence.has_deadline() || !self.watchdog.is_settled() {
             return false;
         }
         match (self.lock_path.metadata(), self.lock.metadata()) {
@@ -464,18 +417,14 @@ impl Guard {
     }
 
     fn is_fencing(&self) -> bool {
-        self.stage != Stage::Running || self.pending_notification.is_some() || !self.tracer.is_idle()
-    }
-
-    fn has_deadline(&self) -> bool {
-        matches!(self.state, State::Armed { until, .. } if until < NEVER)
+        self.fence.stage() != Stage::Running || self.pending_notification.is_some() || !self.tracer.is_idle()
     }
 
     /// Adopts a postmaster that an operator started in maintenance mode, so that it can be fenced too.
     ///
     /// Skipped while a kill deadline is pending, because reading `postmaster.pid` may block on hung storage.
     fn adopt_manual_postmaster(&mut self) {
-        if self.postmaster.is_none() && !self.has_deadline() {
+        if self.postmaster.is_none() && !self.fence.has_deadline() {
             self.postmaster = self.instance.postmaster();
             self.started_manually = self.postmaster.is_some();
             self.found_as_primary = self.started_manually && !self.data_dir.join("standby.signal").exists();
@@ -505,8 +454,7 @@ impl Guard {
         self.promotion_watch = None;
         self.started_manually = false;
         self.found_as_primary = false;
-        self.stage = Stage::Running;
-        self.requested_suspension = None;
+        self.report(Input::Exited);
         self.tracer = Tracer::default();
         self.sessions = SessionWatch::default();
         self.broadcast.iter_mut().for_each(Broadcast::clear);
@@ -514,7 +462,7 @@ impl Guard {
 
     /// Returns to the idle state once no PostgreSQL process remains.
     fn disarm(&mut self) {
-        self.state = State::Idle;
+        self.report(Input::Disarm);
         self.watchdog.close();
         self.forget_postmaster();
         self.set_timer();
@@ -522,120 +470,38 @@ impl Guard {
 
     /// Sets the timer to the kill deadline or the end of the suspension, or disarms it when idle.
     fn set_timer(&self) {
-        let until = match (self.state, self.stage) {
-            (State::Idle, _) => 0,
-            (State::Armed { .. }, Stage::Suspended { kill_at: until }) | (State::Armed { until, .. }, _) => {
-                until.max(now_us() + 1_000)
-            }
-        };
+        let until = self.fence.wakes_at().map_or(0, |due| due.0.max(now_us() + 1_000));
         let timer = Itimerspec { it_interval: Timespec::default(), it_value: timespec(until) };
         // This fails only for an invalid time.
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer)
             .expect("could not set the kill deadline timer");
     }
 
-    /// Accepts a new agent connection and closes the previous one.
-    fn accept(&mut self) {
-        let stream = match self.listener.accept() {
-            Ok((stream, _)) => stream,
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
-            // The connection stays pending, so without a delay the loop would spin.
-            Err(_) => return std::thread::sleep(RETRY_DELAY),
-        };
-        if stream.set_nonblocking(true).is_ok() {
-            self.agent = Some(Agent::new(stream, Vec::new()));
-            self.kill_if_abandoned();
-        }
-    }
-
-    fn read_requests(&mut self) {
-        let Some(agent) = &mut self.agent else { return };
-        let mut chunk = [0; 4096];
-        loop {
-            match agent.stream.read(&mut chunk) {
-                Ok(0) => {
-                    self.agent = None;
-                    return;
-                }
-                Ok(n) => {
-                    agent.buffer.extend_from_slice(&chunk[..n]);
-                    // `poll` reports any data that remains.
-                    if n < chunk.len() {
-                        break;
-                    }
-                }
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => {
-                    self.agent = None;
-                    return;
-                }
-            }
-        }
-        for line in self.lines() {
-            let Ok(message) = serde_json::from_slice::<AgentMessage>(&line) else {
-                self.agent = None;
-                return;
-            };
-            if let Some(budget) = message.kill_budget {
-                self.watchdog.set_kill_budget(budget);
-            }
-            self.watchdog.note_agent(message.margin);
-            if let Some(agent) = &mut self.agent {
-                agent.suspends = message.suspends;
-            }
-            if let Some(reply) = self.handle(message.id, message.request) {
-                self.send(&GuardMessage::Answer(message.id, reply));
-            }
-        }
-    }
-
-    fn lines(&mut self) -> Vec<Vec<u8>> {
-        let Some(agent) = &mut self.agent else { return Vec::new() };
-        let mut lines = Vec::new();
-        while let Some(end) = agent.buffer.iter().position(|byte| *byte == b'\n') {
-            lines.push(agent.buffer.drain(..=end).collect());
-        }
-        if agent.buffer.len() > LINE_MAX {
-            self.agent = None;
-        }
-        lines
-    }
-
-    /// Sends a message without blocking. An agent that has stopped reading is disconnected.
-    fn send(&mut self, message: &GuardMessage) {
-        let Some(agent) = &mut self.agent else { return };
-        let Ok(mut line) = serde_json::to_vec(message) else { return };
-        line.push(b'\n');
-        if agent.stream.write_all(&line).is_err() {
-            self.agent = None;
-        }
-    }
-
     /// Carries out a request, and returns the reply unless that comes later.
     fn handle(&mut self, id: u64, command: Request) -> Option<Response> {
-        use Request::{Fence, Release, Suspend, Unknown, Upgrade};
-        let is_renewal = matches!(command, Request::Arm { .. }) && self.state != State::Idle;
+        let is_renewal = matches!(command, Request::Arm { .. }) && self.fence.armed().is_some();
         if !is_renewal {
             self.sessions.request_listing();
         }
         let left = match command {
             Request::Status => Ok(None),
             Request::Look => Ok(Some(self.any_left())),
-            Request::Arm { epoch, until } => self.arm(epoch, until).map(|()| None),
+            Request::Arm { epoch, until } => self.arm(Epoch(epoch), Time(until)).map(|()| None),
             Request::Start(start) => self.start(&start).map(|()| None),
             Request::Kill => match self.kill_on_demand() {
                 Ok(false) => Err(STILL_EXITING.to_owned()),
                 other => other.map(|_| None),
             },
-            Fence => self.kill_on_demand().map(|gone| Some(!gone)),
-            Release => self.release().map(|()| None),
-            Suspend { epoch, until } => self.extend_suspension(epoch, until).map(|()| None),
-            Upgrade(upgrade) => {
+            Request::Fence => self.kill_on_demand().map(|gone| Some(!gone)),
+            Request::Release => self.release().map(|()| None),
+            Request::Suspend { epoch, until } => {
+                self.extend_suspension(Epoch(epoch), Time(until)).map(|()| None)
+            }
+            Request::Upgrade(upgrade) => {
                 self.upgrade = Some((id, upgrade));
                 return None;
             }
-            Unknown(_) => return Some(Response::Unsupported { version: VERSION }),
+            Request::Unknown(_) => return Some(Response::Unsupported { version: VERSION }),
         };
         Some(left.map_or_else(Response::Refused, |left| Response::Status {
             status: Status { left, ..self.status() },
@@ -644,7 +510,7 @@ impl Guard {
     }
 
     fn release(&mut self) -> Result<(), String> {
-        if self.has_deadline() || self.is_fencing() {
+        if self.fence.has_deadline() || self.is_fencing() {
             return Err("PostgreSQL is under a kill deadline; turn maintenance mode on first".to_owned());
         }
         if !self.watchdog.is_settled() {
@@ -661,16 +527,13 @@ impl Guard {
     /// Scanning all processes is slow on a busy host and delays deadline extensions, so the scan is skipped
     /// while the postmaster is alive.
     fn any_left(&self) -> bool {
-        let exiting = self.pending_notification.is_some() || self.stage == Stage::Signalled;
+        let exiting = self.pending_notification.is_some() || self.fence.stage() == Stage::Signalled;
         exiting || self.postmaster.as_ref().is_some_and(is_alive) || self.instance.any_left()
     }
 
     /// The guard's status. It is sent for every heartbeat, so it does not scan processes.
     fn status(&self) -> Status {
-        let armed = match self.state {
-            State::Idle => None,
-            State::Armed { epoch, until } => Some((epoch, until)),
-        };
+        let armed = self.fence.armed().map(|(epoch, until)| (epoch.0, until.0));
         let pid = std::process::id().cast_signed();
         Status { armed, left: None, pid, weak: self.degradation(), watched: self.watchdog.is_configured() }
     }
@@ -682,168 +545,12 @@ impl Guard {
         let reasons: Vec<&str> = started_manually.into_iter().chain(others).collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
-
-    fn arm(&mut self, epoch: u32, until: u64) -> Result<(), String> {
-        self.adopt_manual_postmaster();
-        let until = match self.state {
-            State::Idle => until,
-            // A deadline only moves forward, unless it is `NEVER`.
-            State::Armed { epoch: known, until: kill_at } if known == epoch && kill_at < NEVER => {
-                kill_at.max(until)
-            }
-            State::Armed { epoch: known, .. } if known == epoch => until,
-            State::Armed { epoch: known, .. } if self.any_left() => {
-                return Err(format!(
-                    "still armed for epoch {known}, whose PostgreSQL processes have not exited"
-                ));
-            }
-            State::Armed { .. } => until,
-        };
-        if until <= now_us() {
-            return Err("the requested kill deadline has already passed".to_owned());
-        }
-        if until == NEVER {
-            // In maintenance mode, the watchdog must not reset the host.
-            self.watchdog.close();
-        } else if self.postmaster.is_some() && self.stage != Stage::Signalled {
-            let kill_at = match (self.state, self.stage) {
-                (_, Stage::Suspended { kill_at }) | (State::Armed { until: kill_at, .. }, _) => kill_at,
-                (State::Idle, _) => u64::MAX,
-            };
-            self.watchdog.arm(until, kill_at)?;
-        }
-        if self.state != (State::Armed { epoch, until }) && self.pending_notification.is_none() {
-            self.note_renewal();
-        }
-        self.state = State::Armed { epoch, until };
-        self.requested_suspension = None;
-        self.set_timer();
-        Ok(())
-    }
-
-    fn start(&mut self, start: &Start) -> Result<(), String> {
-        if self.any_left() {
-            return Err("cannot start PostgreSQL while processes of an earlier start remain".to_owned());
-        }
-        match (start.primary, self.state) {
-            // No process remains and a standby cannot write, so the guard can disarm.
-            (None, _) => self.disarm(),
-            (Some(epoch), State::Armed { epoch: armed, until }) if epoch == armed && now_us() < until => {}
-            (Some(epoch), _) => {
-                return Err(format!("cannot start a primary: the guard is not armed for epoch {epoch}"));
-            }
-        }
-        self.group = cgroup::prepare(&self.data_dir).map(Arc::new);
-        let group = self.group.as_ref().ok().cloned();
-        self.instance = Instance::new(&self.data_dir, group, self.proc.clone()).with_own_descendants();
-        (self.promotion_watch, self.watch_error) = match watch(&self.data_dir) {
-            Ok(watch) => (Some(watch), None),
-            Err(reason) => (
-                None,
-                Some(format!(
-                    "a manual promotion is detected up to 1 s late because inotify failed: {reason}"
-                )),
-            ),
-        };
-        self.sessions = SessionWatch::new(&self.data_dir);
-        if let (Some(_), State::Armed { until, .. }) = (start.primary, self.state) {
-            self.watchdog.close();
-            self.watchdog.arm(until, until)?;
-            if now_us() >= until {
-                return Err("the kill deadline passed before PostgreSQL could be started".to_owned());
-            }
-        }
-        match self.spawn(start) {
-            Ok(postmaster) => self.postmaster = Some(postmaster),
-            Err(e) => {
-                // Kill any process that the failed start created. Survivors block the next start, and the
-                // agent is notified when they have exited.
-                if self.kill(RETRY_DELAY * 4, "the start has failed; killed its processes") == Ok(true) {
-                    self.forget_postmaster();
-                } else {
-                    self.pending_notification = Some(Notification::Exited);
-                }
-                return Err(format!(
-                    "could not start {}: {e}",
-                    start.argv.first().map_or("PostgreSQL", String::as_str)
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    fn spawn(&self, start: &Start) -> io::Result<OwnedFd> {
-        let (program, arguments) = start.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let log = OpenOptions::new().create(true).append(true).open(&start.log)?;
-        let mut command = primacy_process::command(program);
-        command.args(arguments).env_clear().envs(start.env.iter().cloned()).current_dir(&self.data_dir);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        command.envs(oom_adjust_variables(&start.env));
-        let own = rustix::process::getpid();
-        let group = self.group.as_ref().ok().cloned();
-        let (priority, open_files) = self.inherited;
-        let realtime = self.load.is_none();
-        // SAFETY: between fork and exec only system calls are made: nothing allocates, no lock is taken.
-        unsafe {
-            command.pre_exec(move || {
-                rustix::process::setsid()?;
-                die_with(own)?;
-                // PostgreSQL must not inherit real-time priority. If the guard has none, the call may be
-                // forbidden, which is harmless.
-                priority
-                    .for_postgres()
-                    .apply()
-                    .or_else(|error| if realtime { Err(error) } else { Ok(()) })?;
-                // This fails only if the hard limit was lowered after the guard started.
-                setrlimit(Resource::Nofile, open_files).unwrap_or_default();
-                group.as_ref().map_or(Ok(()), |group| group.enter())
-            });
-        }
-        // Only the event loop reaps children, so the PID stays valid until the pidfd is open.
-        let child = command.spawn()?;
-        let handle = Pid::from_raw(child.id().cast_signed()).ok_or(io::ErrorKind::InvalidData.into());
-        pidfd_or_kill(child, handle.and_then(|pid| Ok(pidfd_open(pid, PidfdFlags::empty())?)))
-    }
-}
-
-/// Asks the kernel to kill the calling process when its parent dies. Fails if its parent is no longer
-/// `parent`.
-fn die_with(parent: Pid) -> io::Result<()> {
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The parent may have died before the call above took effect.
-    if rustix::process::getppid() == Some(parent) { Ok(()) } else { Err(Errno::PIPE.into()) }
-}
-
-/// Returns the child's pidfd. Without one the guard could not detect the child's exit, so the child is
-/// killed.
-fn pidfd_or_kill(mut child: Child, handle: io::Result<OwnedFd>) -> io::Result<OwnedFd> {
-    if handle.is_err() {
-        child.kill()?;
-        child.wait()?;
-    }
-    handle
-}
-
-/// Environment variables that make each backend reset its OOM score, unless the user has set them.
-///
-/// Backends would otherwise inherit the guard's protection from the OOM killer, which only the postmaster
-/// should keep.
-fn oom_adjust_variables(env: &[(String, String)]) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let wanted = [("PG_OOM_ADJUST_FILE", "/proc/self/oom_score_adj"), ("PG_OOM_ADJUST_VALUE", "0")];
-    wanted.into_iter().filter(|(name, _)| env.iter().all(|(known, _)| known != name))
 }
 
 /// Whether the process behind a pidfd is still running. An error counts as running.
 fn is_alive(process: &OwnedFd) -> bool {
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     !matches!(poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&at_once)), Ok(1))
-}
-
-/// Watches for files being deleted from or moved out of the data directory.
-fn watch(data_dir: &Path) -> rustix::io::Result<OwnedFd> {
-    let fd = inotify::init(inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC)?;
-    inotify::add_watch(&fd, data_dir, inotify::WatchFlags::DELETE | inotify::WatchFlags::MOVED_FROM)?;
-    Ok(fd)
 }
 
 /// Reaps exited children, including PostgreSQL's orphans. Returns whether any child remains.
@@ -854,46 +561,5 @@ fn reap() -> bool {
             Ok(None) => return true,
             Err(e) => return e != Errno::CHILD,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{die_with, oom_adjust_variables, pidfd_or_kill};
-    use rustix::process::{Pid, getpid, test_kill_process};
-    use std::io;
-    use std::os::unix::process::CommandExt;
-    use std::process::Command;
-
-    fn spawn_with_parent(parent: Pid) -> io::Result<()> {
-        let mut command = Command::new("true");
-        // SAFETY: `die_with` only makes two system calls.
-        unsafe { command.pre_exec(move || die_with(parent)) };
-        command.spawn()?.wait().map(drop)
-    }
-
-    #[test]
-    fn child_aborts_if_guard_dies_before_exec() {
-        spawn_with_parent(getpid()).unwrap();
-        assert_eq!(spawn_with_parent(Pid::INIT).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
-    }
-
-    #[test]
-    fn kills_postmaster_without_pidfd() {
-        let child = Command::new("sleep").arg("60").spawn().unwrap();
-        let pid = Pid::from_child(&child);
-        let short = io::Error::from_raw_os_error(libc::EMFILE);
-        assert_eq!(pidfd_or_kill(child, Err(short)).unwrap_err().raw_os_error(), Some(libc::EMFILE));
-        test_kill_process(pid).unwrap_err();
-    }
-
-    #[test]
-    fn keeps_user_oom_settings() {
-        let set = |name: &str| (name.to_owned(), "5".to_owned());
-        let added =
-            |env: &[(String, String)]| oom_adjust_variables(env).map(|(name, _)| name).collect::<Vec<_>>();
-        assert_eq!(added(&[set("PATH")]), ["PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"]);
-        assert_eq!(added(&[set("PG_OOM_ADJUST_VALUE")]), ["PG_OOM_ADJUST_FILE"]);
-        assert_eq!(added(&[set("PG_OOM_ADJUST_VALUE"), set("PG_OOM_ADJUST_FILE")]), Vec::<&str>::new());
     }
 }

@@ -3,12 +3,14 @@
 //! Segments are identified by number, which is their first LSN divided by the segment size. Each number belongs to
 //! exactly one timeline of a [`History`], so a set of numbers and a timeline describe a set of files.
 
+mod abandoned;
 mod acceptance;
 mod segments;
 #[cfg(test)]
 mod tests;
 
 pub use crate::rules::reservation::*;
+pub use abandoned::precedes_recovery;
 pub use acceptance::{Claim, Found, claim};
 pub use segments::Segments;
 

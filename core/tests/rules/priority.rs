@@ -1,6 +1,7 @@
 //! The order in which standbys take over from a leader that has shut down cleanly.
 
 use crate::host::*;
+use primacy_core::inquiry::Answer;
 use primacy_core::instance::Op;
 use primacy_core::store::{LeaseRecord, Member, Record, Released};
 use primacy_core::{Command, DataDirId, Lsn, Span};
@@ -56,7 +57,13 @@ fn exiting_leader_lists_a_standby_that_it_first_sees_after_its_checkpoint() {
     for store_answers in [true, false] {
         let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
         a.write_watched([Record::Member(member("d", 2))]);
+        a.has_pooler = true;
         a.command(Command::Shutdown);
+        a.settle();
+        // After a long drain, the last step before the shutdown is a checkpoint.
+        a.advance(Span::millis(1_100));
+        a.answer(Answer::Unknown);
+        a.has_pooler = false;
         let checkpoint = a.take_operation();
         a.postgres = writable(at(2, 200), &[("b", 200), ("c", 200), ("d", 200)]);
         a.complete(&checkpoint);

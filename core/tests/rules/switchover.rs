@@ -379,7 +379,10 @@ fn target_lost_during_checkpoint_is_refused() {
 
 /// A primary in `east`, whose standby `b` is there too. `c` and `d` are in `west`, and `d` has more WAL.
 fn primary_with_sites() -> Host {
-    Host::primary_of(&[("b", 200), ("c", 190), ("d", 195)]).with_cluster(|facts| {
+    let mut a = Host::primary_of(&[("b", 200), ("c", 190), ("d", 195)]);
+    a.write_watched([Record::Member(member("d", 1))]);
+    a.settle();
+    a.with_cluster(|facts| {
         let members = [("a", "east"), ("b", "east"), ("c", "west"), ("d", "west")];
         let members = members.map(|(name, site)| (name.into(), site.to_owned()));
         facts.sites = Some(Sites::new(CrossSite::Any, members.into()).into());

@@ -6,8 +6,8 @@ use crate::spec::model::Model;
 use crate::spec::sets::{Epoch, MEMBERS, Member, Members, Time, Wal};
 use crate::world::World;
 use crate::world::event::HostId;
-use crate::world::host::SimGuard;
 use crate::world::postgres::Timeline;
+use primacy_core::Guard;
 use primacy_core::{DataDirId, Lsn, Span};
 
 /// A step that has broken a condition.
@@ -24,7 +24,7 @@ pub(super) struct Seen {
     pub is_suspended: bool,
     pub has_suspended_primary: bool,
     /// The guard, the epoch that the member held, and whether PostgreSQL was writable.
-    pub guard: Option<(SimGuard, Epoch, bool)>,
+    pub guard: Option<(Guard, Epoch, bool)>,
     pub upstream: Option<HostId>,
     pub directory: Option<DataDirId>,
     pub end: Option<(Timeline, Lsn)>,

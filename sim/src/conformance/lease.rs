@@ -56,7 +56,9 @@ impl Execution {
     pub(crate) fn arm_guards(&mut self, world: &World) {
         for (m, host) in hosts(world) {
             let (epoch, runs) = (self.model.holds[m], projection::writes(host) > 0);
-            if self.seen[m].guard.replace((host.guard, epoch, runs)) == Some((host.guard, epoch, runs)) {
+            if self.seen[m].guard.replace((host.guard.status(), epoch, runs))
+                == Some((host.guard.status(), epoch, runs))
+            {
                 continue;
             }
             // The longest lease has a TTL of 136 years, of which no run uses half.

@@ -3,8 +3,9 @@
 use crate::spec::sets::{Count, Epoch, Member, Members, Time, Wal};
 use crate::world::World;
 use crate::world::event::HostId;
-use crate::world::host::{Host, SimGuard};
+use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
+use primacy_core::Guard;
 use primacy_core::instance::Op;
 use primacy_core::pause::NEVER;
 use primacy_core::quorum::SyncStandbys;
@@ -79,7 +80,7 @@ pub(super) fn follows(host: &Host) -> (Option<HostId>, Epoch) {
 /// The true time by which a guard that is armed for `epoch` has stopped PostgreSQL; `Time::MAX` in maintenance mode.
 pub(super) fn deadline(world: &World, m: Member, epoch: Epoch) -> Option<Time> {
     let host = &world.hosts[m];
-    let SimGuard::Armed { epoch: armed, until } = host.guard else { return None };
+    let Guard::Armed { epoch: armed, until } = host.guard.status() else { return None };
     let stopped = || host.clock.when(until + world.setup.configs[m].stop_budget).saturating_sub(ROUNDING);
     (armed.0 == epoch).then(|| if until == NEVER { Time::MAX } else { stopped() })
 }

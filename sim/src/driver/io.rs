@@ -112,8 +112,8 @@ impl Postgres for AgentTask {
         Some(guard)
     }
 
-    async fn suspend(&self, _: Epoch, _: Time) -> Guard {
-        self.harness.change_world(|world, output| world.request_suspension(self.host, output));
+    async fn suspend(&self, epoch: Epoch, until: Time) -> Guard {
+        self.harness.change_world(|world, output| world.request_suspension(self.host, epoch, until, output));
         let guard = self.harness.with_run(|run| run.world.hosts[usize::from(self.host)].guard.status());
         self.process.contract.borrow_mut().record_guard_status(guard);
         guard

@@ -3,7 +3,7 @@
 
 use crate::world::World;
 use crate::world::event::HostId;
-use crate::world::host::SimGuard;
+use primacy_core::Guard;
 use primacy_core::pause::{FOREVER, NEVER};
 
 /// Reports a primary without a kill deadline whose lease can expire.
@@ -13,7 +13,7 @@ pub fn check(world: &World) -> Option<String> {
 
 pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
     let machine = &world.hosts[usize::from(host)];
-    let SimGuard::Armed { epoch, until: NEVER } = machine.guard else { return None };
+    let Guard::Armed { epoch, until: NEVER } = machine.guard.status() else { return None };
     let (me, lease) = (world.setup.name(host), world.lease_record()?);
     let writes = machine.awake() && machine.postgres.can_acknowledge();
     let expires = lease.ttl != FOREVER || lease.epoch != epoch;
@@ -34,12 +34,12 @@ mod tests {
     #[test]
     fn unfenced_primary_needs_non_expiring_lease() {
         let mut world = with_primary();
-        world.host(0).guard = SimGuard::Armed { epoch: Epoch(1), until: NEVER };
+        world.host(0).guard = SimGuard::armed(Epoch(1), NEVER);
         assert!(check(&world).is_some());
         let view = Arc::make_mut(&mut world.store.view);
         Arc::make_mut(&mut view.lease.as_mut().unwrap().value).ttl = FOREVER;
         assert_eq!(check(&world), None);
-        world.host(0).guard = SimGuard::Armed { epoch: Epoch(2), until: NEVER };
+        world.host(0).guard = SimGuard::armed(Epoch(2), NEVER);
         assert!(check(&world).is_some(), "the non-expiring lease is for another epoch");
     }
 }

@@ -133,7 +133,7 @@ impl World {
                     self.record_explanation(host, &event, output)
                 }
                 Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
-                Output::Suspend { .. } => self.request_suspension(host, output),
+                Output::Suspend { epoch, until } => self.request_suspension(host, epoch, until, output),
                 effect => effects.push(effect),
             }
         }
@@ -236,7 +236,7 @@ impl World {
                     output.events.push((host, event));
                 }
                 Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
-                Output::Suspend { .. } => self.request_suspension(host, output),
+                Output::Suspend { epoch, until } => self.request_suspension(host, epoch, until, output),
                 Output::Exit => {
                     self.host(host).agent = Agent::Down;
                     self.drop_agent_state(host);

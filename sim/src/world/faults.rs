@@ -6,6 +6,7 @@ use super::output::StepOutput;
 use super::postgres::{BY_HAND, Process, Timeline};
 use super::state::World;
 use primacy_core::Epoch;
+use primacy_core::Guard;
 use primacy_core::store::WatchEvent;
 
 impl World {
@@ -199,7 +200,7 @@ impl World {
         output.possible.extend([Event::Probe(host), Event::Replicate(host)]);
         output.possible.extend(machine.order.as_ref().map(|(op, _)| Event::Perform(host, *op)));
         self.enable_replication(host, output);
-        if matches!(machine.guard, SimGuard::Armed { .. }) {
+        if matches!(machine.guard.status(), Guard::Armed { .. }) {
             output.possible.push(Event::GuardFires(host));
         }
     }
@@ -253,7 +254,7 @@ impl World {
         }
         machine.suspended = false;
         machine.agent = Agent::Down;
-        machine.guard = SimGuard::Idle;
+        machine.guard = SimGuard::IDLE;
         machine.postgres.die();
         machine.postgres.stuck = false;
         self.drop_agent_state(host);
@@ -358,7 +359,7 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         let recovering = matches!(machine.postgres.process, Process::Recovery(_)) && machine.awake();
         let recovering = recovering && !machine.postgres.hangs();
-        if !recovering || machine.guard != SimGuard::Idle {
+        if !recovering || machine.guard != SimGuard::IDLE {
             return false;
         }
         let machine = self.host(host);
@@ -369,7 +370,7 @@ impl World {
             data.end.0 += 1;
             data.signal = false;
         }
-        machine.postgres.die();
+        self.step_guard(host, primacy_core::guard::Input::Promoted);
         self.abort_operation(host, output);
         output.possible.push(Event::Probe(host));
         true

@@ -2,6 +2,7 @@
 
 use super::event::MessageId;
 use super::postgres::Postgres;
+use primacy_core::guard::Fence;
 use primacy_core::instance::{Operation, OperationResult, PersistentState};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
@@ -124,24 +125,24 @@ pub enum Agent {
 pub enum SimGuard {
     /// Not running.
     Dead,
-    /// Unarmed: PostgreSQL may run only in recovery.
-    Idle,
-    /// Armed: PostgreSQL may be writable and is killed at `until`.
-    Armed {
-        /// The epoch of the lease.
-        epoch: Epoch,
-        /// The kill deadline, on the host's clock.
-        until: Time,
-    },
+    /// Running, with the state that the real guard has.
+    Running(Fence),
 }
 
 impl SimGuard {
+    /// A running guard without a deadline.
+    pub const IDLE: SimGuard = SimGuard::Running(Fence::IDLE);
+
+    /// A guard with this kill deadline.
+    pub fn armed(epoch: Epoch, until: Time) -> SimGuard {
+        SimGuard::Running(Fence::resumed(Some((epoch, until)), Time(0)))
+    }
+
     /// The state as the guard reports it to the agent.
     pub fn status(self) -> Guard {
         match self {
             SimGuard::Dead => Guard::Lost,
-            SimGuard::Idle => Guard::Idle,
-            SimGuard::Armed { epoch, until } => Guard::Armed { epoch, until },
+            SimGuard::Running(fence) => fence.status(),
         }
     }
 }
@@ -210,7 +211,7 @@ impl Host {
     /// guard enforces.
     pub fn clock_affects_lease(&self) -> bool {
         let held = |node: &Node| node.lease().is_some() || matches!(node.role(), Role::Claiming(_));
-        self.up && (matches!(self.guard, SimGuard::Armed { .. }) || self.node().is_some_and(held))
+        self.up && (matches!(self.guard.status(), Guard::Armed { .. }) || self.node().is_some_and(held))
     }
 
     /// Whether the host has power and is not suspended.

@@ -1,8 +1,8 @@
 //! Which lease the invariants treat as valid, and when two leaders may legitimately overlap.
 
 use super::event::HostId;
-use super::host::SimGuard;
 use super::state::World;
+use primacy_core::Guard;
 use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Name};
 
@@ -25,8 +25,7 @@ impl World {
         let Some(host) = host.filter(|host| self.record.is_outvoted(*host, epoch)) else { return false };
         let machine = &self.hosts[usize::from(host)];
         let budget = self.setup.configs[usize::from(host)].stop_budget;
-        let fenced =
-            matches!(machine.guard, SimGuard::Armed { until, .. } if self.local(host) <= until + budget);
+        let fenced = matches!(machine.guard.status(), Guard::Armed { until, .. } if self.local(host) <= until + budget);
         // Sessions that outlive their guard exit by themselves.
         (fenced || machine.postgres.orphans) && machine.postgres.acks.needed > 0
     }
@@ -39,7 +38,7 @@ impl World {
         let runs = |leader: HostId| {
             let machine = &self.hosts[usize::from(leader)];
             let is_armed =
-                matches!(machine.guard, SimGuard::Armed { until, .. } if self.local(leader) < until);
+                matches!(machine.guard.status(), Guard::Armed { until, .. } if self.local(leader) < until);
             let may_resume =
                 machine.postgres.is_suspended() && machine.node().is_some_and(|it| it.config().failsafe);
             leader != by && (is_armed || may_resume || machine.postgres.can_acknowledge())

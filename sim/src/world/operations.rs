@@ -5,6 +5,7 @@ use super::host::{Message, SimGuard};
 use super::output::StepOutput;
 use super::postgres::{Data, Process, Timeline};
 use super::state::World;
+use primacy_core::guard::{self, Decision};
 use primacy_core::instance::{
     self, Failure, Foreign, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
@@ -86,9 +87,8 @@ impl World {
             return Err(Failure::TooLate);
         }
         if operation.op.enables_writes() {
-            let armed = matches!(self.hosts[usize::from(host)].guard,
-                SimGuard::Armed { epoch, until } if epoch == operation.epoch && now < until);
-            if !armed {
+            if self.step_guard(host, guard::Input::StartPrimary(operation.epoch)) != Some(Decision::Continue)
+            {
                 return Err(Failure::TooLate);
             }
         }
@@ -272,7 +272,7 @@ impl World {
         if !fit || machine.postgres.process != Process::Down || machine.postgres.orphans {
             return Err(Failure::TimedOut);
         }
-        machine.guard = SimGuard::Idle;
+        machine.guard = SimGuard::IDLE;
         (machine.postgres.process, machine.postgres.acks) = (Process::Recovery(None), acks);
         if let Some(data) = &mut machine.postgres.data {
             (data.clean, data.signal) = (false, true);

@@ -1,10 +1,11 @@
 //! Maintenance mode: how the setting reaches the agents, and the manual work that operators do meanwhile.
 
 use super::event::{Event, Fault, HostId, Site};
-use super::host::{Agent, Message, SimGuard};
+use super::host::{Agent, Message};
 use super::output::StepOutput;
 use super::postgres::Process;
 use super::state::World;
+use primacy_core::Guard;
 use primacy_core::Node;
 use primacy_core::pause::{FOREVER, NEVER};
 
@@ -66,7 +67,7 @@ impl World {
     pub(crate) fn manual_start(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let machine = &self.hosts[usize::from(host)];
         // The guard is idle if the host rebooted meanwhile.
-        let unfenced = matches!(machine.guard, SimGuard::Idle | SimGuard::Armed { until: NEVER, .. });
+        let unfenced = matches!(machine.guard.status(), Guard::Idle | Guard::Armed { until: NEVER, .. });
         let lease = self.store.view.lease.as_ref();
         let leads = self.has_non_expiring_lease()
             && lease.is_some_and(|lease| lease.holder == *self.setup.name(host));

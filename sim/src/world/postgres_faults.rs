@@ -40,10 +40,7 @@ impl World {
 
     /// Restarts the timer of the hung-primary invariant, because a hang can be acted on only from now on.
     pub(crate) fn restart_hang_timer(&mut self, host: HostId) {
-        // The guard counts from the start of a suspension.
-        if !self.host(host).postgres.is_suspended() {
-            self.host(host).postgres.hangs_since = if self.setup.instant { 0 } else { self.now };
-        }
+        self.host(host).postgres.hangs_since = if self.setup.instant { 0 } else { self.now };
     }
 
     /// Unblocks disk I/O. Processes that were killed meanwhile exit without acknowledging anything.

@@ -74,7 +74,7 @@ impl World {
             }
             self.agent_dies(host);
             let machine = self.host(host);
-            machine.guard = SimGuard::Idle;
+            machine.guard = SimGuard::IDLE;
             machine.postgres.die();
             machine.postgres.orphans = false;
         }

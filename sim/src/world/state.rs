@@ -97,7 +97,7 @@ impl World {
             elected: Epoch(0),
             starts: 0,
             boot: Incarnation(1_000 * (host as u64 + 1)),
-            guard: SimGuard::Idle,
+            guard: SimGuard::IDLE,
             postgres: Postgres::default(),
             saved: PersistentState::default(),
             order: None,

@@ -1,12 +1,12 @@
 //! The steps of fencing an instance: stop every process, kill them all, and wait until they have exited.
 
-use super::{Guard, RETRY_DELAY, Stage, State, WITHOUT_AGENT, is_alive, reap};
-use crate::clock::now_us;
+use super::{Guard, RETRY_DELAY, WITHOUT_AGENT, is_alive, reap};
 use crate::log;
 use crate::priority::Priority;
 use crate::protocol::GuardMessage;
 use crate::silence::Silence;
 use crate::wire::{KillReason, Notification};
+use primacy_core::guard::{Input, Stage};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ impl Guard {
     /// Updates the set of processes that the kernel kills if the guard dies.
     pub(super) fn register_processes(&mut self) {
         let Some(broadcast) = &mut self.broadcast else { return };
-        if matches!(self.stage, Stage::Running | Stage::Suspended { .. })
+        if matches!(self.fence.stage(), Stage::Running | Stage::Suspended { .. })
             && let Err(error) = broadcast.update(|| self.instance.backends())
             && !std::mem::replace(&mut self.registration_failed, true)
         {
@@ -32,42 +32,11 @@ impl Guard {
         }
     }
 
-    /// On an overloaded host, a guard without real-time priority may not run again before the deadline. Once a renewal is overdue
-    /// it therefore suspends the instance early, which also frees the CPU for the agent.
-    pub(super) fn stop_if_overloaded(&mut self) {
-        let (State::Armed { until, .. }, Some(load)) = (self.state, &self.load) else { return };
-        let overdue = now_us() >= self.renewed.midpoint(until);
-        if overdue
-            && self.postmaster.is_some()
-            && self.stage == Stage::Running
-            && now_us() + load.lead() >= until
-        {
-            self.broadcast.iter().for_each(|broadcast| broadcast.stop());
-            self.instance.suspend();
-            self.stage = Stage::Stopped;
-            log::emit(
-                "the host is overloaded and the lease renewal is overdue; suspending PostgreSQL until the lease is renewed",
-            );
-        }
-    }
-
-    /// Records an extension of the deadline, and resumes a suspended instance.
-    pub(super) fn note_renewal(&mut self) {
-        self.renewed = now_us();
-        if matches!(self.stage, Stage::Stopped | Stage::Suspended { .. }) {
-            self.silence = Silence::default();
-            self.tracer.release();
-            self.instance.resume();
-            self.stage = Stage::Running;
-            log::emit("the lease was renewed; resuming PostgreSQL");
-        }
-    }
-
     /// Sends SIGKILL to every process, and logs `why` if there was one. Fails if some may have been missed.
     fn signal_all(&mut self, why: &str) -> Result<(), String> {
         self.stop_known_processes();
         let suspended = self.instance.suspend();
-        if suspended.is_complete() && self.stage != Stage::Signalled {
+        if suspended.is_complete() && self.fence.stage() != Stage::Signalled {
             // All processes are stopped and cannot commit, so disable the watchdog before killing them. While
             // they exit, they can starve the watchdog thread of CPU time for seconds.
             self.watchdog.close();
@@ -79,12 +48,12 @@ impl Guard {
         self.signal_postmaster(Signal::KILL);
         let count = suspended.count();
         let killed = self.instance.kill_suspended(suspended);
-        if count > 0 && self.stage != Stage::Signalled && self.last_kill_error.is_none() {
+        if count > 0 && self.fence.stage() != Stage::Signalled && self.last_kill_error.is_none() {
             let alone = if self.agent.is_none() { format!("; {WITHOUT_AGENT}") } else { String::new() };
             log::emit(&format!("{why} ({count} processes, at {}{alone})", log::timestamp()));
         }
         killed?;
-        self.stage = Stage::Signalled;
+        self.report(Input::Signalled);
         Ok(())
     }
 
@@ -115,13 +84,11 @@ impl Guard {
     /// Kills the instance and waits up to `wait` for its processes to exit. Returns whether they have.
     pub(super) fn kill(&mut self, wait: Duration, why: &str) -> Result<bool, String> {
         let end = Instant::now() + wait;
-        if matches!(self.stage, Stage::Suspended { .. }) {
-            self.stage = Stage::Stopped;
-        }
+        self.report(Input::KillBegins);
         // The guard's descriptors would keep the connections open.
         self.silence = Silence::default();
         // While children are exiting there is no need to scan all processes again.
-        let exiting = self.stage == Stage::Signalled && self.has_exiting_children();
+        let exiting = self.fence.stage() == Stage::Signalled && self.has_exiting_children();
         let outcome = if exiting { Ok(()) } else { self.signal_all(why) };
         let reason = outcome.as_ref().err();
         if let Some(reason) = reason.filter(|reason| self.last_kill_error.as_ref() != Some(reason)) {
@@ -170,7 +137,8 @@ impl Guard {
     /// Kills the instance at the agent's request. Returns whether all processes have exited; if not, the
     /// agent is notified when they have.
     pub(super) fn kill_on_demand(&mut self) -> Result<bool, String> {
-        let gone = self.kill(if self.stage == Stage::Signalled { RETRY_DELAY } else { EXIT_WAIT }, REQUESTED);
+        let gone = self
+            .kill(if self.fence.stage() == Stage::Signalled { RETRY_DELAY } else { EXIT_WAIT }, REQUESTED);
         if gone == Ok(true) {
             self.finish_kill();
         } else {

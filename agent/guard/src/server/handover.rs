@@ -4,7 +4,8 @@
 //! the sessions when it dies. No code watches the deadline between the two event loops. An interval timer covers that
 //! time: it survives `execve`, and its signal kills the guard, and with it PostgreSQL, no later than the kill deadline.
 
-use super::{Agent, Guard, LOCK, Options, Stage, State, new_timer};
+use super::connection::Agent;
+use super::{Guard, LOCK, Options, new_timer};
 use crate::broadcast::{self, Broadcast};
 use crate::clock::now_us;
 use crate::exec::{self, HeldSignals, adopt};
@@ -18,6 +19,8 @@ use crate::tracer::Tracer;
 use crate::watchdog::{self, Watchdog};
 use crate::wire::Upgrade;
 use crate::{cgroup, log};
+use primacy_core::guard::Fence;
+use primacy_core::{Epoch, Time};
 use rustix::process::Rlimit;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -119,7 +122,7 @@ impl Guard {
             format: HANDOVER_FORMAT,
             request,
             armed: self.status().armed,
-            renewed: self.renewed,
+            renewed: self.fence.renewed().0,
             lock: self.lock.as_raw_fd(),
             listener: self.listener.as_raw_fd(),
             log: log::descriptor(),
@@ -145,6 +148,7 @@ impl Guard {
         let instance = Instance::new(&options.data_dir, group.as_ref().ok().cloned(), proc.clone());
         let agent = from.agent.map(|(stream, buffer)| adopt(stream).map(|stream| (stream.into(), buffer)));
         let (current, maximum) = from.open_files;
+        let armed = from.armed.map(|(epoch, until)| (Epoch(epoch), Time(until)));
         let mut guard = Guard {
             data_dir: options.data_dir.clone(),
             watchdog: Watchdog::resume(options.watchdog.clone(), from.watchdog)?,
@@ -152,7 +156,7 @@ impl Guard {
             lock_path: options.run_dir.join(LOCK),
             listener: adopt(from.listener)?.into(),
             agent: agent.transpose()?.map(|(stream, buffer)| Agent::new(stream, buffer)),
-            state: from.armed.map_or(State::Idle, |(epoch, until)| State::Armed { epoch, until }),
+            fence: Fence::resumed(armed, Time(from.renewed)),
             proc,
             instance: instance.with_own_descendants(),
             group,
@@ -165,12 +169,9 @@ impl Guard {
             watch_error: from.watch_error,
             // A new watch would access storage, which may hang past the kill deadline.
             sessions: super::SessionWatch::default(),
-            stage: Stage::Running,
-            requested_suspension: None,
             tracer: Tracer::default(),
             silence: Silence::default(),
             pending_notification: None,
-            renewed: from.renewed,
             load: from.priority.raise().is_err().then(Load::open),
             broadcast,
             registration_failed: false,

@@ -119,7 +119,7 @@ impl Simulated {
         let saved = PersistentState { highest: epoch, ..PersistentState::default() };
         let one = self.world.host(host);
         if op.enables_writes() {
-            one.guard = SimGuard::Armed { epoch, until: far };
+            one.guard = SimGuard::armed(epoch, far);
         }
         one.order = Some((id, Operation { op, epoch, start_by: far, until: far, saved, left: None }));
         self.apply(&Event::Perform(host, id));

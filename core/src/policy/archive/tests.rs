@@ -207,3 +207,21 @@ fn the_wal_of_the_other_site_is_no_gap() {
     let gaps = ledger.gaps(&Segments::default());
     assert_eq!(gaps.ranges().flatten().collect::<Vec<_>>(), [10]);
 }
+
+#[test]
+fn a_standby_before_a_recovery_to_an_earlier_point_needs_the_archive() {
+    let cluster = |holder_of_2: &str, recovered_to: u64| {
+        let mut view = View::default();
+        for (epoch, holder, fork) in [(2, holder_of_2, at(1, 50)), (3, "a", at(2, recovered_to))] {
+            let epoch = Epoch(epoch);
+            let holder = holder.into();
+            let record = EpochRecord { epoch, holder, nonce: Nonce(1), fork: Some(fork), checkpointed: true };
+            view.put(Record::Epoch(record), Revision(1));
+        }
+        view
+    };
+    assert!(precedes_recovery(&cluster("", 40), Epoch(3), Epoch(1)));
+    assert!(!precedes_recovery(&cluster("", 40), Epoch(3), Epoch(2)));
+    assert!(!precedes_recovery(&cluster("", 60), Epoch(3), Epoch(1)));
+    assert!(!precedes_recovery(&cluster("b", 40), Epoch(3), Epoch(1)));
+}

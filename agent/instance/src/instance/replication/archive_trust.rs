@@ -4,6 +4,7 @@
 use crate::host::clock::now;
 use crate::instance::archive::shared_timelines;
 use crate::instance::context::Context;
+use primacy_core::archive::precedes_recovery;
 use primacy_core::{Epoch, Node, Span, Time};
 use primacy_postgres::{Error, Position, TimelineHistory};
 use std::cell::Cell;
@@ -80,23 +81,11 @@ impl ArchiveTrust {
     }
 }
 
-/// Whether this standby has yet to pass a recovery to a point before a role change. The leader would stream each older timeline up to
-/// its recorded end, which lies in abandoned WAL.
+/// Whether this standby must restore from the archive alone.
 fn needs_archive(ctx: &Context) -> bool {
-    let precedes_recovery = |node: &Node| {
-        let epochs = &node.view().epochs;
-        let own = node.instance().data()?.position.epoch;
-        let mut fork = epochs.get(&node.view().epoch())?.fork?;
-        while fork.epoch > own {
-            let parent = epochs.get(&fork.epoch)?;
-            let earlier = parent.fork.filter(|earlier| earlier.epoch < fork.epoch)?;
-            // The timelines of a restored backup have no leader.
-            if earlier.lsn > fork.lsn && parent.holder.as_str().is_empty() {
-                return Some(());
-            }
-            fork = earlier;
-        }
-        None
+    let must_restore = |node: &Node| {
+        let view = node.view();
+        node.instance().data().is_some_and(|data| precedes_recovery(view, view.epoch(), data.position.epoch))
     };
-    ctx.settings().postgres.restore_command.is_some() && ctx.with_node(precedes_recovery).flatten().is_some()
+    ctx.settings().postgres.restore_command.is_some() && ctx.with_node(must_restore) == Some(true)
 }
