@@ -3,9 +3,11 @@
 //! Errors distinguish a request that was not sent from one whose outcome is unknown, because only the former is safe to
 //! repeat.
 
+mod connections;
 mod outcome;
 mod pool;
 pub mod privacy;
+pub mod server;
 
 pub use outcome::{Answer, Outcome};
 pub use pool::Pool;

@@ -14,5 +14,6 @@ pub mod config;
 pub mod fixtures;
 pub mod host;
 pub mod http;
+pub mod metrics;
 pub mod status;
 pub mod telemetry;

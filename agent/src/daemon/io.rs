@@ -12,6 +12,7 @@ use crate::instance::CloneRequest;
 use crate::peer::client::PeerClient;
 use crate::peer::inquiries::Peers;
 use crate::status::elections::Elections;
+use crate::status::poolers::Poolers;
 use crate::status::{CloneOptions, Commands, StatusHandle, Writer};
 use crate::store::Published;
 use crate::store::directory::Directory;
@@ -67,6 +68,7 @@ pub(super) struct Channels {
     pub commands: Commands,
     pub config_changes: UnboundedReceiver<ConfigChange>,
     pub clone_request: CloneRequest,
+    pub poolers: Poolers,
     /// Leads to the task that writes the member key.
     pub published: watch::Sender<Published>,
 }
@@ -79,6 +81,7 @@ pub(super) struct AgentIo {
     directory: Directory,
     settings: LiveSettings,
     peers: Peers,
+    poolers: Poolers,
     /// The replay backlog that was last passed to the node.
     backlog: Cell<u64>,
     backlog_changed: Notify,
@@ -124,7 +127,7 @@ impl AgentIo {
         journal: Option<Journal>,
         resumed: Option<ServiceRole>,
     ) -> AgentIo {
-        let Channels { commands, config_changes, clone_request, published } = channels;
+        let Channels { commands, config_changes, clone_request, poolers, published } = channels;
         let live = settings.clone();
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
@@ -141,6 +144,7 @@ impl AgentIo {
             node: status.node.writer(),
             last_input: status.last_input.writer(),
             clone_request,
+            poolers,
             status,
             directory,
             settings,
@@ -174,7 +178,7 @@ impl AgentIo {
     /// Keeps the member key current while the node gets no input: the progress of an operation, and the
     /// number of PgBouncer instances.
     pub(super) async fn publish_between_inputs(&self) -> Infallible {
-        let mut pgbouncers = self.status.pgbouncer.reports.subscribe();
+        let mut pgbouncers = self.poolers.pgbouncer.reports.subscribe();
         loop {
             let has_changed = tokio::select! {
                 _ = tick(OPERATION_PUBLISH_INTERVAL) => self.status.activity.get().is_some(),
@@ -224,7 +228,7 @@ impl AgentIo {
         let previous = self.store_node(now, node);
         let snapshot = self.status.overview();
         let mut member = member_key(&snapshot, &self.settings.get(), now);
-        member.set(field::PGBOUNCERS, Some(self.status.pgbouncer.controlled()));
+        member.set(field::PGBOUNCERS, Some(self.poolers.pgbouncer.controlled()));
         let mut notes = Arc::unwrap_or_clone(self.status.notes.get());
         notes.extend(self.site_note());
         let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
@@ -365,7 +369,7 @@ impl ExternalIo for AgentIo {
 
     async fn drain_poolers(&self, inquiry: Inquiry) -> Answer {
         let Question::Drain { limit } = inquiry.question else { return Answer::Unknown };
-        Answer::Drained { open: self.status.poolers.drain(&self.status.pgbouncer, limit).await }
+        Answer::Drained { open: self.poolers.drain(limit).await }
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {

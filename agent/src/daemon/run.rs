@@ -24,6 +24,9 @@ use crate::pki;
 use crate::procedure::{self, rolling};
 use crate::rotation::Rotator;
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
+use crate::status::proxies::Proxies;
+use crate::status::warming::Warming;
 use crate::store::directory::Directory;
 use crate::store::managed::Supervision;
 use crate::store::{Membership, StoreClient, hosts};
@@ -117,12 +120,14 @@ async fn run_member(
     let absence = before.as_ref().and_then(|it| it.lease_needed);
     status.tell(primacy_core::Input::Absence(absence));
     let settings = live.get();
-    etcd.connect(&client, &status);
+    let local_etcd = etcd.connect(&client, &status);
     if let Some(node_site) = node_site {
         node_site.keep_trying(&status);
     }
     let handles = Handles::new(&client, &live, &status, &directory);
-    spawn_schedulers(&handles, &run_dir, dynamic.as_ref())?;
+    let poolers = Poolers::default();
+    let warming = Warming::default();
+    spawn_schedulers(&handles, &poolers, &run_dir, dynamic.as_ref())?;
     let backups = Backups::configure(handles.clone(), source.clone()).await;
     let resumed = before.as_ref().map(|before| before.role());
     let member = before.map_or_else(|| member_key(&status.overview(), &settings, now()), |before| before.key);
@@ -133,7 +138,8 @@ async fn run_member(
             .await?;
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
-    spawn_upkeep(&handles, &instance, restarts.clone(), backups);
+    let backup_report = backups.report();
+    spawn_upkeep(&handles, &instance, restarts.clone(), backups, &poolers, &warming);
 
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));
     let peers = PeerClient::new(&settings.scope, credentials.subscribe());
@@ -149,6 +155,11 @@ async fn run_member(
         postgres: Some(instance.postgres()),
         runtime: tokio::runtime::Handle::current(),
         rotator: Rotator::new(live.clone(), source.clone(), Some((instance.postgres(), status.clone()))),
+        poolers: poolers.clone(),
+        proxies: Proxies::default(),
+        warming,
+        backup: backup_report,
+        etcd: local_etcd,
     };
     let gate =
         api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
@@ -159,7 +170,8 @@ async fn run_member(
     spawn_permanent(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
 
     announce_start(&settings);
-    let channels = Channels { commands, config_changes, clone_request: instance.clone_request(), published };
+    let channels =
+        Channels { commands, config_changes, clone_request: instance.clone_request(), poolers, published };
     let io = AgentIo::new(status.clone(), directory, live.clone(), peers, channels, journal, resumed);
     let member = Member { status, settings: live, store: client, io: &io, guard: instance.guard_client() };
     let exit = tokio::select! {
@@ -232,13 +244,18 @@ fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::R
 
 /// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the
 /// proxy, control PgBouncer, and finish the demotion of a stopped cluster.
-fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
+fn spawn_schedulers(
+    agent: &Handles,
+    poolers: &Poolers,
+    run_dir: &Path,
+    dynamic: Option<&Section>,
+) -> anyhow::Result<()> {
     let Handles { client, settings: live, status, directory } = agent;
     let settings = live.get();
     spawn_permanent(rolling::automatic::run(agent.clone()));
     spawn_permanent(super::checks::repeat_failed(live.clone()));
     crate::proxy::embed(live);
-    spawn_permanent(crate::pgbouncer::run(live.clone(), status.clone()));
+    spawn_permanent(crate::pgbouncer::run(live.clone(), status.clone(), poolers.clone()));
     spawn_permanent(crate::control::slot_restart::run(
         settings.name.clone(),
         status.clone(),
@@ -247,21 +264,32 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     spawn_permanent(pki::revocation::keep_saved(live.clone(), client.clone(), directory.clone()));
     spawn_permanent(clear_removal(client.clone(), settings.name.to_string()));
     spawn_permanent(pause::run(agent.clone(), settings.core.paused));
-    spawn_permanent(SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone() }.run());
+    spawn_permanent(
+        SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone(), poolers: poolers.clone() }
+            .run(),
+    );
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
 /// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache, take
 /// backups, and read the roles for the poolers.
-fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
+fn spawn_upkeep(
+    agent: &Handles,
+    instance: &InstanceManager,
+    restarts: RestartScheduler,
+    backups: Backups,
+    poolers: &Poolers,
+    warming: &Warming,
+) {
     spawn_permanent(restarts.run());
     spawn_permanent(report_older_agents(agent.clone()));
-    spawn_permanent(procedure::run(agent.clone(), instance.postgres()));
+    let features = procedure::Features { poolers: poolers.clone(), backup: backups.report() };
+    spawn_permanent(procedure::run(agent.clone(), instance.postgres(), features));
     spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
     spawn_permanent(pki::keep_renewed(live.clone(), Some(instance.postgres())));
-    spawn_permanent(crate::poolers::publish_roles(status.clone(), instance.postgres()));
-    spawn_permanent(crate::warming::start(live, status, directory, instance.postgres()));
+    spawn_permanent(crate::poolers::publish_roles(status.clone(), poolers.clone(), instance.postgres()));
+    spawn_permanent(crate::warming::start(live, status, directory, instance.postgres(), warming.clone()));
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.

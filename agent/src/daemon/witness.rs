@@ -7,6 +7,7 @@ use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Settings, Source};
 use crate::host::{directories, systemd};
+use crate::http::server;
 use crate::rotation::Rotator;
 use crate::store::managed::Supervision;
 use crate::telemetry;
@@ -34,8 +35,8 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
     };
     let rotator = Rotator::new(LiveSettings::new(settings.clone()), source.clone(), None);
     let router = api::witness::router(&settings, &etcd.report(), rotator);
-    let gate =
-        api::start_router(listener, router, tls.subscribe()).context("could not start the REST API")?;
+    let gate = server::start(listener, server::BACKLOG_MIN, router, tls.subscribe())
+        .context("could not start the REST API")?;
 
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(name = %settings.name, scope = settings.scope, version, "witness started");

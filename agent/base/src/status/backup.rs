@@ -1,6 +1,8 @@
 //! The state of managed backups, as this member sees it.
 
+use crate::status::{MemberStatus, Topic};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The field `primacy.backup` of `GET /patroni`. Times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -43,7 +45,15 @@ pub struct Report {
 /// How long a gap is reported after a backup has closed it, in seconds.
 const GAP_MEMORY: i64 = 86_400;
 
+/// The report of this member, which the backup thread writes; `None` unless backups are set up.
+pub type OwnReport = Arc<Topic<Option<Report>>>;
+
 impl Report {
+    /// The report in a member's `status`, if it has one.
+    pub fn of(status: &MemberStatus) -> Option<Report> {
+        Report::deserialize(status.primacy.backup.as_ref()?).ok()
+    }
+
     /// The last period that cannot be recovered, if it has ended less than a day before `now`.
     pub fn recent_gap(&self, now: i64) -> Option<Period> {
         let [.., before, after] = self.recoverable.as_slice() else { return None };

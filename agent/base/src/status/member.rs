@@ -3,7 +3,6 @@
 //! Patroni and earlier releases omit some fields. Where that differs from an empty value, the field is an `Option`, or a method
 //! returns one.
 
-use super::backup;
 use super::progress::ProgressReport;
 use super::upstream::Following;
 use primacy_core::inquiry::{StoreAccess, WalEnd};
@@ -181,7 +180,7 @@ pub struct Extensions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archiving: Option<Archiving>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub backup: Option<backup::Report>,
+    pub backup: Option<serde_json::Value>,
 }
 
 /// The field `primacy.archiving`.

@@ -59,14 +59,6 @@ pub struct StatusHandle {
     pub config_revision: watch::Sender<i64>,
     /// Notified when [`Topics::node`] has a new state.
     pub node_changed: watch::Sender<()>,
-    /// The state of each PgBouncer, and the requests to pause them.
-    pub pgbouncer: pgbouncer::PgBouncers,
-    /// The proxies' own poolers, and the drain of all poolers before a planned shutdown.
-    pub poolers: poolers::Poolers,
-    /// The proxies that use this agent.
-    pub proxies: proxies::Proxies,
-    /// The results of cache warming, and the requests to hurry it.
-    pub warming: warming::Warming,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
     topics: Arc<Topics>,
@@ -153,8 +145,6 @@ topics! {
     scheduled_restart: Option<ScheduledRestart>,
     /// Demoter: `demote-cluster` was run while this member was stopped, and the node does not know of the demotion yet.
     demotion_pending: bool,
-    /// etcd's supervisor: the state of the local etcd member, if the agent runs one.
-    etcd: Option<etcd::EtcdReport>,
     /// Startup: `watchdog.mode` is `required`, but the device cannot be used.
     watchdog_failed: bool,
     /// Replica creator: why the data directory could not be cloned from the upstream of a standby cluster.
@@ -165,8 +155,6 @@ topics! {
     replay_conflict: Option<String>,
     /// Coverage watch: the extent to which commits reach the archive, while PostgreSQL reports it.
     archive_coverage: Option<primacy_postgres::archive::Coverage>,
-    /// Backup thread: the state of managed backups, if they are set up.
-    backup: Option<backup::Report>,
 }
 
 impl Topics {
@@ -399,10 +387,6 @@ impl StatusHandle {
             reloads_completed: watch::Sender::default(),
             config_revision: watch::Sender::default(),
             node_changed: watch::Sender::default(),
-            pgbouncer: pgbouncer::PgBouncers::default(),
-            poolers: poolers::Poolers::default(),
-            proxies: proxies::Proxies::default(),
-            warming: warming::Warming::default(),
             notes: Shared::default(),
             topics: Arc::default(),
             commands,

@@ -1,11 +1,12 @@
 //! The rules that a route can declare for its clients, and their enforcement. A handler checks no credentials.
 
-use super::request::{ClientInfo, RequiredBody};
+use super::request::RequiredBody;
 use super::response::ApiResponse;
 use super::state::Api;
 use super::{auth, origin};
 use crate::config::{Section, pause};
 use crate::http::privacy;
+use crate::http::server::ClientInfo;
 use crate::store::permits::{self, Permit};
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequest as _, Request};

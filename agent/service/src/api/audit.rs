@@ -1,9 +1,9 @@
 //! Logs each request that changes something, with its client and its status.
 
 use super::access::{Identified, first_segment, is_mutating};
-use super::request::ClientInfo;
 use super::state::Api;
 use crate::host::clock::now;
+use crate::http::server::ClientInfo;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use primacy_core::{Span, Time};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 const PATH_CHARS_MAX: usize = 200;
 
@@ -27,11 +27,6 @@ const REFUSALS_MAX: u32 = 100;
 const FAILSAFE_SOURCES_MAX: usize = 32;
 
 static LIMITS: Mutex<Limits> = Mutex::new(Limits::new());
-
-/// The subject of the client's certificate, which the handshake has verified.
-pub(super) fn certificate_subject(certificate: &[u8]) -> Option<Arc<str>> {
-    Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.subject().to_string().into())
-}
 
 /// Middleware that logs a mutating request when it ends. It must wrap the authorization, to see refusals.
 pub(super) async fn record(State(api): State<Api>, mut request: Request, next: Next) -> Response {

@@ -1,10 +1,11 @@
 //! The controls that an operator can configure: the allowlist, the client certificate, then the password.
 
-use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::{Allowlist, Rest};
 use crate::host::secret::{self};
+use crate::http::server::CLIENT_TIMEOUT;
+use crate::http::server::ClientInfo;
 use crate::store::directory::Directory;
 use crate::store::member_key::field;
 use crate::telemetry::rate_limit;

@@ -34,7 +34,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     let postmaster = api.status.overview().details.postmaster;
     let (mut report, routes, memory, copies, debian, denied) = tokio::join!(
         host::diagnostics(&settings),
-        routes::inspect(&settings, &api.status, &api.directory),
+        routes::inspect(&settings, &api.status, &api.directory, &api.proxies, &api.poolers),
         host::memory(postmaster),
         host::copies(settings.clone()),
         host::debian_clusters(&settings),
@@ -48,7 +48,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
         copies: Some(copies),
         debian_clusters: Some(debian),
         crash: Some(crash),
-        poolers: api.status.poolers.recent(),
+        poolers: api.poolers.recent(),
     };
     report.finished_ms = jiff::Timestamp::now().as_millisecond();
     match serde_json::to_value(report) {

@@ -110,7 +110,7 @@ mod tests {
         report.backups.error.clone_from(&text);
         report.checks.error.clone_from(&text);
         report.verifications.error = text;
-        api.status.backup.writer().set(Some(report));
+        api.backup.writer().set(Some(report));
         let key =
             crate::patroni::member(&api.status.overview(), &api.settings.get(), crate::host::clock::now());
         let mut archiving = Member::default();

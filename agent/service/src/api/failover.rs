@@ -46,7 +46,8 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         let requested = Requested::Failover { with_reason: fields.0.contains_key("consent") };
         let settings = api.settings.get();
         let to = Target::Member(candidate.as_str().into());
-        let answer = execute(&settings, &api.status, &api.directory, leader.as_deref(), &to, requested);
+        let answer =
+            execute(&settings, &api.status, &api.directory, &api.poolers, leader.as_deref(), &to, requested);
         return Ok(answer.await.into());
     }
     if candidate != api.settings.get().name.as_str() {

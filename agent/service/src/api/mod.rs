@@ -7,7 +7,6 @@ mod access;
 mod audit;
 mod auth;
 mod backup;
-mod connections;
 mod diagnostics;
 mod dynamic;
 mod error_texts;
@@ -37,7 +36,7 @@ mod warming;
 pub mod witness;
 
 pub use reload::NUMBERED;
-pub use serve::{AcceptGate, start, start_router};
+pub use serve::start;
 pub use state::Api;
 
 /// Passes `body` to each parser of request bodies, and returns the status codes of those that reject it.

@@ -38,7 +38,7 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, headers: H
     let key = judge_key(&api, &headers).await?;
     let report = parameter("pooler").and_then(parse_report);
     if let Some(report) = &report {
-        api.status.poolers.record(report.clone(), key);
+        api.poolers.record(report.clone(), key);
     }
     if key == KeyState::Refused {
         return Err(ApiResponse::text(
@@ -46,7 +46,7 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, headers: H
             "the pooler's key is not valid in this cluster",
         ));
     }
-    let poolers = &api.status.poolers;
+    let poolers = &api.poolers;
     let end = deadline(LONGEST_WAIT);
     let mut node = api.status.node_changed.subscribe();
     let mut request = poolers.request.subscribe();
@@ -86,7 +86,7 @@ fn unreadable_keys(error: String) -> ApiResponse {
 }
 
 fn current_answer(api: &Api, report: Option<&PoolerReport>) -> PoolerAnswer {
-    let poolers = &api.status.poolers;
+    let poolers = &api.poolers;
     let drain = *poolers.request.borrow();
     let mut answer = PoolerAnswer::default();
     if let Some(node) = api.status.node() {

@@ -1,36 +1,20 @@
 //! Parts of requests that several handlers use: bodies with size and time limits, the client's identity, timestamps.
 
 use super::response::ApiResponse;
+use crate::http::server::CLIENT_TIMEOUT;
 use axum::body::{Bytes, to_bytes};
 use axum::extract::{FromRequest, Query, Request};
 use axum::http::{StatusCode, header};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use serde_json::{Map, Value};
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::timeout;
 
 /// The size limit for request bodies.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The time a client gets for each step: the TLS handshake, sending the header (also after a previous request on the
-/// same connection), sending the body, and receiving the response.
-pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The query string as pairs of name and value.
 pub(super) type Params = Query<Vec<(String, String)>>;
-
-/// The identity of the client's connection, attached to each request as an extension.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ClientInfo {
-    pub(super) address: Option<IpAddr>,
-    /// The client presented a TLS certificate that passed verification.
-    pub(super) has_certificate: bool,
-    /// The subject of that certificate, for the log.
-    pub(super) subject: Option<Arc<str>>,
-}
 
 /// A body that may be absent. Rejects with 413 if it is too large, and with 408 if it arrives too slowly.
 pub(super) struct OptionalBody(pub(super) Bytes);

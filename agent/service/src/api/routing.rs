@@ -1,11 +1,12 @@
 //! `GET /routing`: tells a proxy whether and for how long it may send clients to this member.
 
-use super::request::{ClientInfo, Params};
+use super::request::Params;
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::tags;
 use crate::host::clock::{deadline, now};
 use crate::host::process::has_exited;
+use crate::http::server::ClientInfo;
 use crate::status::routing::{MemberUrls, RoutingDocument, RoutingReport};
 use axum::extract::{Query, State};
 use axum::http::{Extensions, StatusCode};
@@ -18,7 +19,7 @@ use tokio::time::timeout_at;
 /// With `seen=VERSION`, waits until the offer has another version, or for [`LONGEST_WAIT`].
 pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions: Extensions) -> ApiResponse {
     if let Some((_, report)) = query.iter().find(|(name, _)| name == "proxy") {
-        api.status.proxies.record(report, extensions.get::<ClientInfo>().and_then(|client| client.address));
+        api.proxies.record(report, extensions.get::<ClientInfo>().and_then(|client| client.address));
     }
     let received = now();
     let end = deadline(LONGEST_WAIT);

@@ -5,7 +5,13 @@ use crate::config::Source;
 use crate::config::live::LiveSettings;
 use crate::control::restart::RestartScheduler;
 use crate::rotation::Rotator;
+use crate::status::Shared;
 use crate::status::StatusHandle;
+use crate::status::backup::OwnReport;
+use crate::status::etcd::EtcdReport;
+use crate::status::poolers::Poolers;
+use crate::status::proxies::Proxies;
+use crate::status::warming::Warming;
 use crate::store::StoreClient;
 use crate::store::backend::Backend as _;
 use crate::store::directory::Directory;
@@ -33,6 +39,16 @@ pub struct Api {
     pub runtime: Handle,
     /// Replaces the CA and the passwords.
     pub rotator: Rotator,
+    /// The poolers, and their drain.
+    pub poolers: Poolers,
+    /// The proxies that use this agent.
+    pub proxies: Proxies,
+    /// The results of cache warming, and the requests to hurry it.
+    pub warming: Warming,
+    /// The state of managed backups.
+    pub backup: OwnReport,
+    /// The state of the local etcd member, if the agent runs one.
+    pub etcd: Shared<Option<EtcdReport>>,
 }
 
 impl Api {
@@ -69,5 +85,10 @@ pub(super) fn test_api(restapi: &str) -> Api {
         settings,
         source: Source::of(None),
         store: StoreClient::unreachable(),
+        poolers: Poolers::default(),
+        proxies: Proxies::default(),
+        warming: Warming::default(),
+        backup: OwnReport::default(),
+        etcd: Shared::default(),
     }
 }

@@ -8,6 +8,8 @@ use crate::host::process::has_exited;
 use crate::patroni;
 use crate::status::Overview;
 use crate::status::member::Archiving;
+use crate::store::managed;
+use crate::{backup, pgbouncer, warming};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -43,7 +45,7 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
                 coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
             ),
         });
-    document.primacy.backup = Option::clone(&api.status.backup.get());
+    document.primacy.backup = Option::as_ref(&api.backup.get()).map(|report| json!(report));
     json!(document)
 }
 
@@ -73,15 +75,14 @@ pub(super) async fn history(State(api): State<Api>) -> ApiResponse {
 pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let snapshot = snapshot(&api);
     let last_contact = api.directory.get().last_contact;
-    let pgbouncers = api.status.pgbouncer.reports.borrow().clone();
-    let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
-        + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get())
-        + &patroni::backup_metrics(
-            Option::as_ref(&api.status.backup.get()),
-            &api.settings.get(),
-            unix_seconds().cast_signed(),
-        )
-        + &patroni::warming_metrics(*api.status.warming.report.borrow(), &api.settings.get());
+    let settings = api.settings.get();
+    let mut body = patroni::metrics(&snapshot, &settings, last_contact, now());
+    if let Some(report) = &*api.etcd.get() {
+        body += &managed::metrics(report, &settings);
+    }
+    body += &pgbouncer::metrics(&api.poolers.pgbouncer.reports.borrow(), &settings);
+    body += &backup::metrics(Option::as_ref(&api.backup.get()), &settings, unix_seconds().cast_signed());
+    body += &warming::metrics(*api.warming.report.borrow(), &settings);
     ApiResponse::metrics(body)
 }
 

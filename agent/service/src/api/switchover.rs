@@ -87,17 +87,20 @@ async fn run_now(
     keeps_transactions: bool,
     client: watch::Sender<()>,
 ) -> Answer {
-    let Api { status, directory, .. } = &api;
+    let Api { status, directory, poolers, .. } = &api;
     let settings = &api.settings.get();
     let to = &request.to;
     let is_leader = request.leader == settings.name.as_str();
     match api.postgres.clone() {
         Some(postgres) if keeps_transactions && is_leader => {
             let runtime = &api.runtime;
-            PatientSwitchover { settings, status, directory, postgres, runtime, to, client }.run().await
+            PatientSwitchover { settings, status, directory, poolers, postgres, runtime, to, client }
+                .run()
+                .await
         }
         Some(_) | None => {
-            execute(settings, status, directory, Some(&request.leader), to, Requested::Switchover).await
+            execute(settings, status, directory, poolers, Some(&request.leader), to, Requested::Switchover)
+                .await
         }
     }
 }

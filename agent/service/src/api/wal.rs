@@ -1,8 +1,8 @@
 //! `POST /wal`: accepts the WAL that the leader's server had not sent when it crashed.
 
-use super::request::CLIENT_TIMEOUT;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
+use crate::http::server::CLIENT_TIMEOUT;
 use crate::instance::unsent_wal::Delivery;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;

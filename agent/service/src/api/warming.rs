@@ -28,9 +28,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> Response {
 
 pub(super) async fn post(State(api): State<Api>, uri: Uri, _: OptionalBody) -> ApiResponse {
     if api.settings.get().warming_rate.is_some() {
-        let _ =
-            tokio::time::timeout(SWITCHOVER_WAIT, api.status.warming.hurry(uri.query() == Some("chosen")))
-                .await;
+        let _ = tokio::time::timeout(SWITCHOVER_WAIT, api.warming.hurry(uri.query() == Some("chosen"))).await;
     }
     ApiResponse::empty(StatusCode::NO_CONTENT)
 }

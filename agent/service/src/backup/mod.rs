@@ -27,6 +27,7 @@ pub(crate) mod fuzz_targets;
 mod labels;
 mod manifest;
 pub mod member;
+mod metrics;
 mod origin;
 mod other_writer;
 pub mod pgbackrest;
@@ -41,6 +42,7 @@ pub mod setup;
 pub mod target;
 mod worker;
 
+pub use metrics::metrics;
 pub use schedule::{record_check, record_result, request};
 pub use worker::Backups;
 

@@ -25,7 +25,7 @@ use crate::config::Settings;
 use crate::control::Handles;
 use crate::host::clock::{now, tick};
 use crate::status::Writer;
-use crate::status::backup::{Report, Results};
+use crate::status::backup::{OwnReport, Report, Results};
 use crate::store::jobs::Queue;
 use checks::{Check, Listed};
 use context::Context;
@@ -119,8 +119,9 @@ async fn run(
     postgres: Postgres,
     sessions: Handle,
     mut configured: watch::Receiver<Arc<Settings>>,
+    report: OwnReport,
 ) {
-    let topic = agent.status.backup.writer();
+    let topic = report.writer();
     let mut store = agent.directory.subscribe();
     let mut node = agent.status.node_changed.subscribe();
     let mut worker: Option<Worker> = None;

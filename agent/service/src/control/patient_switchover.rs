@@ -6,6 +6,7 @@ use crate::host::clock::now;
 use crate::host::escape::printable;
 use crate::http::Answer;
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
 use crate::store::directory::Directory;
 use primacy_core::output::Reply;
 use primacy_core::policy::pooler::Patience;
@@ -29,6 +30,7 @@ pub(crate) struct PatientSwitchover<'a> {
     pub settings: &'a Settings,
     pub status: &'a StatusHandle,
     pub directory: &'a Directory,
+    pub poolers: &'a Poolers,
     pub postgres: Postgres,
     /// The runtime on which `postgres` must be queried.
     pub runtime: &'a Handle,
@@ -39,9 +41,9 @@ pub(crate) struct PatientSwitchover<'a> {
 
 impl PatientSwitchover<'_> {
     pub(crate) async fn run(&self) -> Answer {
-        let PatientSwitchover { settings, status, directory, to, .. } = *self;
+        let PatientSwitchover { settings, status, directory, poolers, to, .. } = *self;
         let me = Some(settings.name.as_str());
-        if let Err(refusal) = prepare(settings, status, directory, to, Requested::Switchover).await {
+        if let Err(refusal) = prepare(settings, status, directory, poolers, to, Requested::Switchover).await {
             return refusal;
         }
         let mut patience = Patience::NEW;

@@ -3,6 +3,7 @@
 use crate::config::Settings;
 use crate::pgbouncer::{Members, Trial};
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
 use crate::store::directory::Directory;
 use crate::store::member_key::field;
 use crate::store::sites;
@@ -23,6 +24,7 @@ pub(super) async fn check(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
+    poolers: &Poolers,
     to: &Target,
 ) -> Result<(), String> {
     let Some(pgbouncer) = settings.pgbouncer.clone().filter(|it| it.config_dir.is_some()) else {
@@ -38,7 +40,7 @@ pub(super) async fn check(
     if members.is_empty() {
         return Ok(());
     }
-    let agents = members.keys().map(|name| check_agent(status, directory, name));
+    let agents = members.keys().map(|name| check_agent(poolers, directory, name));
     try_join_all(agents).await?;
     let candidates = members.into_keys().collect();
     let trial = Trial { settings: pgbouncer, members: Members::known_to(directory), primary, candidates };
@@ -51,8 +53,8 @@ fn is_never_promoted(status: &StatusHandle, name: &str) -> bool {
 }
 
 /// The candidate's agent must control as many instances as this one, because it is the one that repoints them.
-async fn check_agent(status: &StatusHandle, directory: &Directory, name: &str) -> Result<(), String> {
-    let own = || status.pgbouncer.controlled();
+async fn check_agent(poolers: &Poolers, directory: &Directory, name: &str) -> Result<(), String> {
+    let own = || poolers.pgbouncer.controlled();
     let agreement = async {
         while own() > 0 && controlled_by(directory, name) < Some(own()) {
             sleep(AGREEMENT_TIME / 10).await;

@@ -7,12 +7,12 @@ use super::schedule::{describe, report, wall_time};
 use crate::config::STORE;
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::http::{Answer, Outcome};
-use crate::patroni;
 use crate::status::restart::{RestartConditions, ScheduledRestart};
 use crate::status::{Overview, StatusHandle, Writer};
 use jiff::Timestamp;
 use primacy_core::output::Reply;
 use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
+use primacy_core::status::MemberRole;
 use primacy_core::{Command, Node, Role};
 use primacy_postgres::{files, format};
 use primacy_process::spawn_blocking;
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn unmet_condition(conditions: &RestartConditions, snapshot: &Overview) -> Option<&'static str> {
     // The leader counts as the primary even while its PostgreSQL is down.
     let is_leader = snapshot.node.as_deref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
-    let role = patroni::role(snapshot.status(now()).as_ref());
+    let role = snapshot.status(now()).map_or(MemberRole::Uninitialized, |node| node.member_role).as_str();
     let has_role = |required: &str| {
         if is_leader {
             required == "primary" || (required == role && role == "standby_leader")

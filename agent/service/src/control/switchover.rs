@@ -9,6 +9,7 @@ use crate::config::{STORE, Settings};
 use crate::host::clock::now;
 use crate::http::{Answer, Outcome};
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
 use crate::store::directory::Directory;
 use crate::store::directory::Member;
 use crate::store::sites;
@@ -56,11 +57,12 @@ pub async fn execute(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
+    poolers: &Poolers,
     leader: Option<&str>,
     to: &Target,
     requested: Requested,
 ) -> Answer {
-    if let Err(refusal) = prepare(settings, status, directory, to, requested).await {
+    if let Err(refusal) = prepare(settings, status, directory, poolers, to, requested).await {
         return refusal;
     }
     let reply = status.command(Command::switchover(to.clone())).await;
@@ -72,6 +74,7 @@ pub(super) async fn prepare(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
+    poolers: &Poolers,
     to: &Target,
     requested: Requested,
 ) -> Result<(), Answer> {
@@ -83,7 +86,7 @@ pub(super) async fn prepare(
     if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, to)) {
         return Err(requested.impossible("the new primary's volume would be full; see `primacy list`"));
     }
-    if let Err(reason) = pooled_clients::check(settings, status, directory, to).await {
+    if let Err(reason) = pooled_clients::check(settings, status, directory, poolers, to).await {
         return Err(requested.impossible(&reason));
     }
     if requested == Requested::Switchover {
@@ -182,6 +185,8 @@ pub struct SwitchoverScheduler {
     pub agent: Handles,
     /// This member's name.
     pub me: Name,
+    /// The poolers that the switchover must be able to repoint.
+    pub poolers: Poolers,
 }
 
 /// State kept between two polls.
@@ -250,7 +255,9 @@ impl SwitchoverScheduler {
             Decision::Run | Decision::Wait => {
                 let leader = Some(self.me.as_str());
                 let to = request.target();
-                execute(&settings.get(), status, directory, leader, &to, Requested::Switchover).await.text
+                execute(&settings.get(), status, directory, &self.poolers, leader, &to, Requested::Switchover)
+                    .await
+                    .text
             }
         };
         report(status, &format!("{request}: {outcome}"));
@@ -321,7 +328,7 @@ mod tests {
             status,
             directory: Directory::default(),
         };
-        let scheduler = SwitchoverScheduler { agent, me: "a".into() };
+        let scheduler = SwitchoverScheduler { agent, me: "a".into(), poolers: Poolers::default() };
         switchover::schedule(&client, "a", &Target::Member("b".into()), Timestamp::now())
             .await
             .expect("written");

@@ -18,6 +18,7 @@ mod console;
 mod entries;
 mod inspection;
 mod login;
+mod metrics;
 mod program;
 mod shared;
 mod supervisor;
@@ -26,6 +27,7 @@ mod trial;
 
 pub use entries::Members;
 pub use inspection::Inspection;
+pub use metrics::metrics;
 pub use supervisor::run;
 pub use trial::Trial;
 

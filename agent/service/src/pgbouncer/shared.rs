@@ -3,6 +3,7 @@
 use crate::config::PgBouncer;
 use crate::host::clock::now;
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
 use primacy_core::policy::pooler::{LoginFailure, Member};
 use std::path::PathBuf;
 use tokio::sync::watch;
@@ -15,6 +16,8 @@ pub(crate) struct Shared {
     pub me: String,
     /// The state shared with the event loop.
     pub status: StatusHandle,
+    /// The drain requests, and the reports of the tasks.
+    pub poolers: Poolers,
     /// This member's state at the last reading. A proxy has no node, and puts the state of the leader here.
     pub member: watch::Sender<Member>,
     /// The Unix socket of a proxy's own PgBouncer.
@@ -25,11 +28,12 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Creates the state for a member that is not the primary.
-    pub(crate) fn new(settings: PgBouncer, me: String, status: StatusHandle) -> Shared {
+    pub(crate) fn new(settings: PgBouncer, me: String, status: StatusHandle, poolers: Poolers) -> Shared {
         Shared {
             settings,
             me,
             status,
+            poolers,
             member: watch::Sender::default(),
             socket: None,
             login_failure: watch::Sender::default(),

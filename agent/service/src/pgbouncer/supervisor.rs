@@ -7,20 +7,22 @@ use crate::config::PgBouncer;
 use crate::config::live::LiveSettings;
 use crate::status::StatusHandle;
 use crate::status::pgbouncer::{Report, Reports};
+use crate::status::poolers::Poolers;
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Controls the configured instances, and starts again when a reload changes their settings.
-pub async fn run(live: LiveSettings, status: StatusHandle) {
+pub async fn run(live: LiveSettings, status: StatusHandle, poolers: Poolers) {
     let mut changes = live.subscribe();
     loop {
         let settings = live.get().pgbouncer.clone();
         let me = live.get().name.to_string();
-        status.pgbouncer.reports.send_replace(settings.as_ref().map(first_reports).unwrap_or_default());
+        poolers.pgbouncer.reports.send_replace(settings.as_ref().map(first_reports).unwrap_or_default());
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, ended) = oneshot::channel::<()>();
-        let shared = settings.clone().map(|settings| Shared::new(settings, me, status.clone()));
+        let shared =
+            settings.clone().map(|settings| Shared::new(settings, me, status.clone(), poolers.clone()));
         if let Err(error) = shared.map(move |shared| start(shared, stopped, alive)).transpose() {
             tracing::error!(%error, "could not start the thread that controls PgBouncer");
         }

@@ -45,7 +45,7 @@ pub(crate) struct Task<'a> {
 impl<'a> Task<'a> {
     /// Creates the task. It ignores earlier drain requests.
     pub(crate) fn new(shared: &'a Shared, address: &'a Address) -> Task<'a> {
-        let requests = shared.status.pgbouncer.requests.subscribe();
+        let requests = shared.poolers.pgbouncer.requests.subscribe();
         let request = *requests.borrow();
         Task {
             shared,
@@ -144,7 +144,7 @@ impl<'a> Task<'a> {
         let at = now();
         let request = *self.requests.borrow_and_update();
         if std::mem::replace(&mut self.request, request) != request {
-            self.drain = shared.status.poolers.request.borrow().unwrap_or_default();
+            self.drain = shared.poolers.request.borrow().unwrap_or_default();
             self.controller.begin_requested_drain(at, self.drain);
         }
         let databases = Databases::new(&shared.settings, console.show("DATABASES").await?);
@@ -199,7 +199,7 @@ impl<'a> Task<'a> {
     }
 
     fn report_open(&self, pids: &[u32]) {
-        self.shared.status.poolers.note_open(self.drain.id, pids);
+        self.shared.poolers.note_open(self.drain.id, pids);
         if self.drain.limit.is_none() && !pids.is_empty() {
             tracing::warn!(
                 pgbouncer = %self.address,
@@ -270,7 +270,7 @@ impl<'a> Task<'a> {
         if !self.controller.is_draining() {
             self.report.drained = self.request;
         }
-        self.shared.status.pgbouncer.reports.send_if_modified(|reports| {
+        self.shared.poolers.pgbouncer.reports.send_if_modified(|reports| {
             let report = reports.instances.get_mut(self.address).filter(|report| **report != self.report);
             report.map(|report| report.clone_from(&self.report)).is_some()
         });

@@ -2,7 +2,7 @@
 
 use crate::host::clock::now;
 use crate::status::StatusHandle;
-use crate::status::poolers::Roles;
+use crate::status::poolers::{Poolers, Roles};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_postgres::{Instant, Postgres};
 use std::sync::Arc;
@@ -16,9 +16,8 @@ const IDLE_FACTOR: u32 = 20;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the roles in `status` current. Never ends.
-pub async fn publish_roles(status: StatusHandle, postgres: Postgres) {
-    let poolers = &status.poolers;
+/// Keeps the roles in `poolers` current. Never ends.
+pub async fn publish_roles(status: StatusHandle, poolers: Poolers, postgres: Postgres) {
     let failures = LogRateLimiter::default();
     loop {
         if !poolers.is_in_use() {

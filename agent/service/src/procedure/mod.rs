@@ -16,3 +16,4 @@ mod work;
 
 pub use runner::run;
 pub use upgrade::old_directories;
+pub use work::Features;

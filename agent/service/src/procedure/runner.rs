@@ -1,6 +1,7 @@
 //! Advances the cluster's procedure, as far as this member's part goes.
 
 use super::command::{describe, title};
+use super::work::Features;
 use super::{upgrade, work};
 use crate::backup::accept::Accepted;
 use crate::control::Handles;
@@ -37,7 +38,7 @@ struct Current {
 }
 
 /// Runs until the agent exits.
-pub async fn run(agent: Handles, postgres: Postgres) {
+pub async fn run(agent: Handles, postgres: Postgres, features: Features) {
     let mut current: Option<Current> = None;
     let mut is_held = false;
     loop {
@@ -52,7 +53,7 @@ pub async fn run(agent: Handles, postgres: Postgres) {
         match procedure {
             Some(procedure) if !procedure.has_ended() => {
                 let mut stage = enter(&agent, &procedure, current.take());
-                if let Err(error) = advance(&agent, &postgres, &procedure, &mut stage).await {
+                if let Err(error) = advance(&agent, &postgres, &features, &procedure, &mut stage).await {
                     tracing::debug!(%error, "could not advance the procedure; retrying");
                 }
                 current = Some(stage);
@@ -130,6 +131,7 @@ fn announce(agent: &Handles, procedure: &Procedure) {
 async fn advance(
     agent: &Handles,
     postgres: &Postgres,
+    features: &Features,
     procedure: &Procedure,
     stage: &mut Current,
 ) -> Result<(), StoreError> {
@@ -145,7 +147,13 @@ async fn advance(
     }
     match step {
         Step::Work if stage.work.is_empty() => {
-            stage.work.spawn(work::run(agent.clone(), postgres.clone(), procedure.clone(), stage.began));
+            stage.work.spawn(work::run(
+                agent.clone(),
+                postgres.clone(),
+                features.clone(),
+                procedure.clone(),
+                stage.began,
+            ));
         }
         Step::Report(report) => {
             let add_report = |stored: &mut Procedure| {

@@ -5,6 +5,8 @@ use super::{restore, rolling, upgrade};
 use crate::control::Handles;
 use crate::host::tasks::Permanent;
 use crate::http::{Answer, Outcome};
+use crate::status::backup::OwnReport;
+use crate::status::poolers::Poolers;
 use crate::store::procedure::update;
 use primacy_core::Name;
 use primacy_core::policy::procedure::{Goal, Procedure, Report};
@@ -14,6 +16,15 @@ use tokio::time::{Instant, sleep};
 
 /// The interval between two attempts to store a report.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The features that the work of a stage involves.
+#[derive(Clone)]
+pub struct Features {
+    /// For a switchover.
+    pub poolers: Poolers,
+    /// For the checks of a major upgrade.
+    pub backup: OwnReport,
+}
 
 /// Why a member's work has failed.
 struct StageFailure {
@@ -42,10 +53,18 @@ impl From<Answer> for StageFailure {
 }
 
 /// `began` is when this agent first saw the procedure. Dropping the future cancels the work.
-pub(super) async fn run(agent: Handles, postgres: Postgres, procedure: Procedure, began: Instant) {
+pub(super) async fn run(
+    agent: Handles,
+    postgres: Postgres,
+    features: Features,
+    procedure: Procedure,
+    began: Instant,
+) {
     let _permanent = Permanent::here();
     let me = agent.settings.get().name.clone();
-    let Some(result) = do_stage(&agent, &postgres, &procedure, began).await.transpose() else { return };
+    let Some(result) = do_stage(&agent, &postgres, &features, &procedure, began).await.transpose() else {
+        return;
+    };
     let add_report = |stored: &mut Procedure| match &result {
         Ok(findings) => findings.record(stored, &me),
         Err(failure) => record_failure(stored, &me, failure),
@@ -59,6 +78,7 @@ pub(super) async fn run(agent: Handles, postgres: Postgres, procedure: Procedure
 async fn do_stage(
     agent: &Handles,
     postgres: &Postgres,
+    features: &Features,
     procedure: &Procedure,
     began: Instant,
 ) -> Result<Option<Findings>, StageFailure> {
@@ -75,7 +95,7 @@ async fn do_stage(
                     rolling::work::restart(agent, goal, started, is_leader).await?;
                 }
                 rolling::work::Task::SwitchOver { candidate } => {
-                    rolling::work::switch_over(agent, candidate).await?;
+                    rolling::work::switch_over(agent, &features.poolers, candidate).await?;
                 }
             }
             Findings::default()
@@ -87,11 +107,11 @@ async fn do_stage(
         }
         Goal::Upgrade(goal) => {
             let task = upgrade::Task::of(stage, me == goal.source).ok_or_else(StageFailure::unknown_work)?;
-            upgrade::run(agent, postgres, procedure, goal, task).await?
+            upgrade::run(agent, postgres, &features.backup, procedure, goal, task).await?
         }
         Goal::Cleanup(goal) => {
             let task = cleanup::Task::of(stage).ok_or_else(StageFailure::unknown_work)?;
-            cleanup::run(agent, postgres, goal, task).await?
+            cleanup::run(agent, postgres, &features.backup, goal, task).await?
         }
         _ => return Err(StageFailure::unknown_work()),
     };

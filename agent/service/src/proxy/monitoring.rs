@@ -3,11 +3,11 @@
 use super::discovery::{Destinations, Servers};
 use super::pooler::{self, Health};
 use crate::host::clock::now;
-use crate::patroni::Page;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::routing::{any, get};
+use primacy_base::metrics::Page;
 use primacy_proxy::{Proxy, Stats};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

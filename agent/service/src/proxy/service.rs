@@ -4,10 +4,10 @@ use super::discovery::{self, Destinations, Server, Servers};
 use super::monitoring::{Monitor, Port};
 use super::self_check;
 use super::sockets::{bind, check_source};
-use crate::api;
 use crate::config::ProxyPorts;
 use crate::config::live::LiveSettings;
 use crate::host::open_files;
+use crate::http::server;
 use crate::status::proxies::{Condition, ProxyReport};
 use anyhow::Context as _;
 use primacy_proxy::{Limits, Listener, Proxy, Route};
@@ -22,7 +22,7 @@ pub(super) struct Service {
     pub(super) ports: ProxyPorts,
     reserved_files: usize,
     pub(super) monitor: Arc<Monitor>,
-    http: Option<api::AcceptGate>,
+    http: Option<server::AcceptGate>,
     report: watch::Sender<ProxyReport>,
     tasks: [tokio::task::AbortHandle; 2],
 }
@@ -69,9 +69,11 @@ impl Service {
             is_draining: AtomicBool::new(false),
             pooler: OnceLock::new(),
         });
-        let serve = |socket| api::start_router(socket, Monitor::router(&monitor), watch::channel(None).1);
+        let serve = |socket| {
+            server::start(socket, server::BACKLOG_MIN, Monitor::router(&monitor), watch::channel(None).1)
+        };
         let http = http.map(serve).transpose().context("could not serve proxy.http")?;
-        http.iter().for_each(api::AcceptGate::open);
+        http.iter().for_each(server::AcceptGate::open);
         for (key, address) in ports.addresses() {
             tracing::info!("proxy: listening on {address} ({key})");
         }

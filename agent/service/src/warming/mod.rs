@@ -5,11 +5,13 @@
 //! its operations waits for it.
 
 mod loader;
+mod metrics;
 pub(crate) mod pages;
 mod policy;
 pub(crate) mod survey;
 mod worker;
 
+pub use metrics::metrics;
 pub(crate) use policy::SWITCHOVER_WAIT;
 pub use worker::start;
 

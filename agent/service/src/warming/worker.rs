@@ -8,7 +8,7 @@ use crate::host::clock::now;
 use crate::host::page_cache::Room;
 use crate::http::{self, Connection};
 use crate::status::StatusHandle;
-use crate::status::warming::Report;
+use crate::status::warming::{Report, Warming};
 use crate::store::directory::Directory;
 use anyhow::{Context as _, bail, ensure};
 use http_body_util::BodyExt as _;
@@ -30,9 +30,15 @@ const LIST_LIFETIME: Duration = Duration::from_secs(3600);
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 /// Starts the thread as soon as warming is enabled.
-pub async fn start(live: LiveSettings, status: StatusHandle, directory: Directory, postgres: Postgres) {
+pub async fn start(
+    live: LiveSettings,
+    status: StatusHandle,
+    directory: Directory,
+    postgres: Postgres,
+    warming: Warming,
+) {
     let _ = live.subscribe().wait_for(|settings| settings.warming_rate.is_some()).await;
-    let worker = Worker { live, status, directory, postgres, sessions: Handle::current() };
+    let worker = Worker { live, status, directory, postgres, warming, sessions: Handle::current() };
     let failed = |error| tracing::warn!(%error, "could not start warming the cache; restart the agent");
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
@@ -57,6 +63,7 @@ struct Worker {
     status: StatusHandle,
     directory: Directory,
     postgres: Postgres,
+    warming: Warming,
     /// The runtime to which the agent's SQL sessions belong.
     sessions: Handle,
 }
@@ -73,11 +80,11 @@ struct State {
 impl Worker {
     async fn run(self) {
         let mut state = State::default();
-        let mut requests = self.status.warming.request.subscribe();
+        let mut requests = self.warming.request.subscribe();
         loop {
             let part = self.part();
             let request = *requests.borrow_and_update();
-            let is_requested = request.number > self.status.warming.report.borrow().answered;
+            let is_requested = request.number > self.warming.report.borrow().answered;
             let work = async {
                 if is_requested && matches!(part, Part::Candidate { .. }) {
                     self.round(&mut state, &part, Occasion::Switchover { is_chosen: request.is_chosen })
@@ -144,7 +151,7 @@ impl Worker {
     }
 
     fn report(&self, change: impl FnOnce(&mut Report)) {
-        self.status.warming.report.send_modify(change);
+        self.warming.report.send_modify(change);
     }
 
     async fn round(&self, state: &mut State, part: &Part, occasion: Occasion) {

@@ -120,7 +120,7 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
             Some(endpoint) => http::status_for_operator(&settings.rest, &endpoint).await,
             None => None,
         };
-        let report = status.and_then(|status| status.primacy.backup).unwrap_or_default();
+        let report = status.and_then(|status| crate::status::backup::Report::of(&status)).unwrap_or_default();
         if let Some(step) = &report.progress {
             last_progress = Instant::now();
             steps.show(&format!("{leader} is {step}"));

@@ -16,6 +16,7 @@ fn start() -> (AgentIo, Node) {
         commands,
         config_changes: tokio::sync::mpsc::unbounded_channel().1,
         clone_request: CloneRequest::default(),
+        poolers: Poolers::default(),
         published: watch::Sender::default(),
     };
     let live = LiveSettings::new(settings);

@@ -1,12 +1,11 @@
 //! `GET /metrics` in the Prometheus text format. Patroni's metrics keep their names, so that existing
 //! dashboards and alerts continue to work.
 
-use super::page::Page;
 use super::status::{VERSION, state, status};
 use crate::config::Settings;
 use crate::status::Overview;
 use crate::status::etcd::EtcdReport;
-use crate::status::pgbouncer::Reports;
+use primacy_base::metrics::Page;
 use primacy_core::{Status, Time};
 use serde_json::Value;
 
@@ -63,7 +62,7 @@ pub fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u64, now:
     let node = snapshot.status(now);
     let status = status(snapshot, settings, last_contact, now);
     let state = state(snapshot, node.as_ref());
-    let mut page = new_page("", settings);
+    let mut page = Page::of_member("", settings);
     page.put("patroni_version", "Version of Patroni whose interface the agent provides", version());
     page.flag("patroni_postgres_running", "1 if PostgreSQL is running", state == "running");
     page.flag("patroni_primary", "1 if this member is the primary", status["role"] == "primary");
@@ -110,98 +109,14 @@ pub fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u64, now:
     disk(&mut page, snapshot);
     standing_errors(&mut page, now);
     page.text.extend(snapshot.archive.iter().map(|status| archiving(status, settings)));
-    page.text.extend(snapshot.etcd.iter().map(|report| managed_etcd(report, settings)));
     page.text
 }
 
 /// Renders the metrics of a node that runs only etcd.
 pub fn witness_metrics(report: &EtcdReport, settings: &Settings) -> String {
-    let mut page = new_page("", settings);
+    let mut page = Page::of_member("", settings);
     standing_errors(&mut page, crate::host::clock::now());
-    managed_etcd(report, settings) + &page.text
-}
-
-/// Renders the metrics of the PgBouncer instances; nothing if there are none.
-pub fn pgbouncer_metrics(reports: &Reports, settings: &Settings) -> String {
-    let mut page = new_page("primacy_pgbouncer_", settings);
-    if !reports.instances.is_empty() {
-        page.put("instances", "Configured PgBouncer instances", reports.instances.len());
-        let paused = reports.instances.values().filter(|report| report.is_reachable && report.is_paused);
-        page.put("paused", "PgBouncer instances that an agent has paused", paused.count());
-        let help = "PgBouncer instances that this agent cannot pause or repoint; see its log";
-        page.put("failing", help, reports.instances.values().filter(|it| it.problem.is_some()).count());
-    }
-    page.text
-}
-
-/// The metrics of cache warming, if it is enabled.
-pub fn warming_metrics(report: crate::status::warming::Report, settings: &Settings) -> String {
-    let mut page = new_page("primacy_warming_", settings);
-    if settings.warming_rate.is_some() {
-        page.put("listed_bytes", "Size of the primary's most used pages", report.listed_bytes);
-        page.put("cached_bytes", "Part of those pages that this standby has cached", report.cached_bytes);
-        page.put("read_bytes_total", "Data that warming has read from storage", report.read_bytes);
-        page.flag("serves_reads", "1 if this standby loads pages only into free memory", report.serves_reads);
-        page.flag("failing", "1 if the last round of warming failed; see the log", report.is_failing);
-    }
-    page.text
-}
-
-/// The metrics of managed backups, if they are set up. `now` is in Unix seconds.
-pub fn backup_metrics(
-    report: Option<&crate::status::backup::Report>,
-    settings: &Settings,
-    now: i64,
-) -> String {
-    let mut page = new_page("primacy_backup_", settings);
-    let Some(report) = report.filter(|report| report.is_checked) else { return page.text };
-    let age = |since: Option<i64>| since.map(|since| (now - since).max(0));
-    if let Some(age) = age(report.newest) {
-        page.put("age_seconds", "Time since the newest backup ended", age);
-    }
-    page.flag(
-        "overdue",
-        "1 if there is no backup, or the newest is older than twice its interval",
-        report.is_overdue,
-    );
-    page.flag("running", "1 while a member takes a backup", report.backups.running_on.is_some());
-    page.put("failures", "Failed backups since the last successful one", report.backups.failures);
-    page.flag(
-        "repository_error",
-        "1 if this member cannot use the repository",
-        report.repository_error.is_some(),
-    );
-    if let Some(age) = age(report.verifications.succeeded) {
-        page.put("verification_age_seconds", "Time since the last successful verification", age);
-    }
-    let help = "Failed verifications since the last successful one";
-    page.put("verification_failures", help, report.verifications.failures);
-    if let Some(age) = age(report.checks.succeeded) {
-        page.put("check_age_seconds", "Time since the repository's checksums were last found correct", age);
-    }
-    page.flag(
-        "damaged",
-        "1 if the last check of the checksums has found damage",
-        report.damage_found.is_some(),
-    );
-    page.flag(
-        "gap",
-        "1 on the primary while the newest archived commit cannot be recovered",
-        report.gap.is_some(),
-    );
-    let help = "1 on the primary if another cluster writes to its stanza";
-    page.flag("other_writer", help, report.other_writer.is_some());
-    let help = "1 on the primary for a day after a backup has closed a gap";
-    page.flag("recent_gap", help, report.recent_gap(now).is_some());
-    if let Some(period) = report.recoverable.last() {
-        page.put("recoverable_from_timestamp_seconds", "Start of the last recoverable period", period.from);
-        page.put("recoverable_to_timestamp_seconds", "End of that period at the last listing", period.to);
-    }
-    page.text
-}
-
-fn new_page(prefix: &'static str, settings: &Settings) -> Page {
-    Page::new(prefix, &settings.scope, Some(settings.name.as_str()))
+    crate::store::managed::metrics(report, settings) + &page.text
 }
 
 fn standing_errors(page: &mut Page, now: Time) {
@@ -221,33 +136,8 @@ fn disk(page: &mut Page, snapshot: &Overview) {
     }
 }
 
-fn managed_etcd(report: &EtcdReport, settings: &Settings) -> String {
-    let mut page = new_page("primacy_etcd_", settings);
-    page.flag("running", "1 if the managed etcd process is running", report.is_running);
-    let help = "1 if the local etcd member follows the leader and has caught up";
-    page.flag("healthy", help, report.is_healthy);
-    page.flag("leader", "1 if the local etcd member is the leader", report.is_leader);
-    page.flag("learner", "1 if the local etcd member has no vote", report.is_learner);
-    page.flag("has_quorum", "1 if etcd answers linearizable reads", report.has_quorum);
-    page.flag("alarm", "1 if etcd has a NOSPACE or CORRUPT alarm", report.has_alarm);
-    page.put("voters", "Voting etcd members", report.voters);
-    page.put("healthy_voters", "Voting etcd members that are healthy", report.healthy_voters);
-    page.put("size_bytes", "Size of the local etcd database", report.size_bytes);
-    page.put("in_use_bytes", "Part of the local etcd database that holds data", report.in_use_bytes);
-    let help = "Election timeout of the local etcd member";
-    page.put("election_timeout_seconds", help, report.election_timeout.as_secs_f64());
-    let help = "Round trip to the most distant etcd member";
-    page.put("round_trip_seconds", help, report.round_trip.as_secs_f64());
-    page.put("fsync_seconds", "Typical fsync time of the slowest etcd member", report.fsync.as_secs_f64());
-    if let Some(age) = report.snapshot_age {
-        page.put("snapshot_age_seconds", "Age of the newest local etcd snapshot", age.as_secs());
-    }
-    page.put("exits_total", "Unexpected exits of the local etcd", report.exits);
-    page.text
-}
-
 fn archiving(status: &crate::status::archive::ArchiveStatus, settings: &Settings) -> String {
-    let mut page = new_page("primacy_archive_", settings);
+    let mut page = Page::of_member("primacy_archive_", settings);
     page.put("pending_files", "Local WAL files not known to be archived", status.pending_files);
     page.put("pending_bytes", "Size of the pending WAL segments", status.pending_bytes);
     page.put("lag_seconds", "Age of the oldest pending WAL file", status.lag_seconds());

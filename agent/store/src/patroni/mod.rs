@@ -3,12 +3,10 @@
 mod cluster;
 mod fields;
 mod metrics;
-mod page;
 mod status;
 mod sync_role;
 
 pub use cluster::{cluster, history, leader};
-pub use metrics::{backup_metrics, metrics, pgbouncer_metrics, warming_metrics, witness_metrics};
-pub use page::Page;
+pub use metrics::{metrics, witness_metrics};
 pub use status::{member, member_status, role, state, status};
 pub use sync_role::is_quorum_mode;

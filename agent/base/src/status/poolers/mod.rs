@@ -46,6 +46,8 @@ pub struct OpenTransactions {
 /// The state that the REST API, the shutdown and the tasks for PgBouncer share.
 #[derive(Clone, Default)]
 pub struct Poolers {
+    /// The PgBouncer instances that this process controls.
+    pub pgbouncer: PgBouncers,
     /// The drain that is in progress.
     pub request: watch::Sender<Option<DrainRequest>>,
     /// The result of the latest drain so far.
@@ -111,7 +113,7 @@ impl Poolers {
 
     /// Has all poolers paused, and waits for their open transactions. With a `limit`, the wait ends at the first one that outlasts
     /// it. Returns the server processes of those that remain.
-    pub async fn drain(&self, pgbouncers: &PgBouncers, limit: Option<Span>) -> BTreeSet<u32> {
+    pub async fn drain(&self, limit: Option<Span>) -> BTreeSet<u32> {
         let id = jiff::Timestamp::now().as_microsecond().unsigned_abs();
         self.announce(DrainRequest::new(id, limit));
         let _announced = Clears(&self.request);
@@ -120,7 +122,7 @@ impl Poolers {
         let mut open = self.open.subscribe();
         let obstacle = async { drop(open.wait_for(|open| !open.pids.is_empty()).await) };
         tokio::select! {
-            _ = async { tokio::join!(pgbouncers.drain(), proxies) } => {}
+            _ = async { tokio::join!(self.pgbouncer.drain(), proxies) } => {}
             () = obstacle, if limit.is_some() => {}
         }
         self.open.borrow().pids.clone()
@@ -172,8 +174,7 @@ mod tests {
             let drained = request.expect("a sender").expect("a request").id;
             poolers.record(PoolerReport { drained, open: open.to_vec(), ..report(1) }, key);
         };
-        let pgbouncers = PgBouncers::default();
-        let (result, ()) = tokio::join!(poolers.drain(&pgbouncers, None), answer);
+        let (result, ()) = tokio::join!(poolers.drain(None), answer);
         (result, start.elapsed())
     }
 

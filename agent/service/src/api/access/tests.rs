@@ -1,11 +1,11 @@
 //! Calls every route as every kind of client, and compares the results with the manual.
 
 use super::only_changes_pause;
-use crate::api::request::ClientInfo;
 use crate::api::routes::{router, routes};
 use crate::api::state::{Api, test_api};
 use crate::api::witness;
 use crate::config::Settings;
+use crate::http::server::ClientInfo;
 use crate::store::permits::Permit;
 use crate::store::testing::TestStore;
 use axum::Router;

@@ -5,6 +5,7 @@ use crate::backup::member;
 use crate::config::{Settings, Source};
 use crate::control::Handles;
 use crate::host::tasks::{Permanent, try_blocking};
+use crate::status::backup::OwnReport;
 use crate::store::backend::Backend as _;
 use anyhow::Context as _;
 use primacy_postgres::Postgres;
@@ -24,6 +25,7 @@ pub struct Backups {
     changes: watch::Receiver<Arc<Settings>>,
     /// The settings for which the configuration was last written.
     configured: watch::Sender<Arc<Settings>>,
+    report: OwnReport,
 }
 
 impl Backups {
@@ -31,18 +33,25 @@ impl Backups {
     pub async fn configure(agent: Handles, source: Source) -> Backups {
         let changes = agent.settings.subscribe();
         let configured = watch::Sender::new(agent.settings.get());
-        let backups = Backups { agent, source, changes, configured };
+        let backups = Backups { agent, source, changes, configured, report: OwnReport::default() };
         backups.write().await;
         backups
+    }
+
+    /// The state of the backups, as this member sees it.
+    pub fn report(&self) -> OwnReport {
+        self.report.clone()
     }
 
     /// Runs until the agent exits.
     pub async fn run(self, postgres: Postgres) {
         let agent = self.agent.clone();
         let mut configured = self.configured.subscribe();
+        let report = self.report();
         let start = async move {
             if configured.wait_for(|settings| settings.backup.is_some()).await.is_ok() {
-                let start = || start_thread(agent.clone(), postgres.clone(), configured.clone());
+                let start =
+                    || start_thread(agent.clone(), postgres.clone(), configured.clone(), report.clone());
                 until_started(start, RETRY_DELAY).await;
             }
         };
@@ -88,6 +97,7 @@ async fn start_thread(
     agent: Handles,
     postgres: Postgres,
     configured: watch::Receiver<Arc<Settings>>,
+    own_report: OwnReport,
 ) -> anyhow::Result<()> {
     let sessions = Handle::current();
     let (report, started) = oneshot::channel();
@@ -96,7 +106,7 @@ async fn start_thread(
         match connect(agent) {
             Ok((runtime, agent)) => {
                 let _ = report.send(Ok(()));
-                runtime.block_on(run(agent, postgres, sessions, configured));
+                runtime.block_on(run(agent, postgres, sessions, configured, own_report));
             }
             Err(error) => {
                 let _ = report.send(Err(error));

@@ -6,16 +6,24 @@ use crate::doctor::routes::{Pooler, Proxy, Routes};
 use crate::host::clock::now;
 use crate::pgbouncer::{Inspection, Members};
 use crate::status::StatusHandle;
+use crate::status::poolers::Poolers;
+use crate::status::proxies::Proxies;
 use crate::store::directory::Directory;
 
-pub async fn inspect(settings: &Settings, status: &StatusHandle, directory: &Directory) -> Routes {
+pub async fn inspect(
+    settings: &Settings,
+    status: &StatusHandle,
+    directory: &Directory,
+    proxies: &Proxies,
+    poolers: &Poolers,
+) -> Routes {
     let is_primary = status.node_is(|node| node.is_primary(now()));
     let path = settings.postgres.data_dir.join("pg_hba.conf");
     let read =
         move || std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()));
     let rules = read_files(read).await.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let access = |client| rules.as_ref().map(|text| hba::access(text, client)).map_err(String::clone);
-    let proxies = status.proxies.recent().into_iter();
+    let proxies = proxies.recent().into_iter();
     let proxies = proxies
         .map(|(report, age)| Proxy { access: access(report.source), report, age_seconds: age.as_secs() })
         .collect();
@@ -29,7 +37,7 @@ pub async fn inspect(settings: &Settings, status: &StatusHandle, directory: &Dir
         };
         let results =
             if is_primary { inspection.run().await } else { vec![Ok(Vec::new()); section.hosts.len()] };
-        let reports = status.pgbouncer.reports.borrow();
+        let reports = poolers.pgbouncer.reports.borrow();
         for (address, result) in section.hosts.iter().zip(results) {
             let problem = reports.instances.get(address).and_then(|report| report.problem.clone());
             pgbouncers.push(Pooler {

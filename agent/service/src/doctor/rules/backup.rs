@@ -5,19 +5,14 @@ use crate::backup::target::time_text;
 use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
 use crate::status::backup::{Report, Results};
-use crate::status::member::MemberStatus;
 
 const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
 const NOT_LISTED: &str = "the primary has not listed the repository yet";
 
-fn report(status: &MemberStatus) -> Option<Report> {
-    status.primacy.backup.clone()
-}
-
 /// Judges the report of the member that knows the newest backup.
 fn for_cluster(facts: &Facts, rule: impl Fn(&Report) -> Outcome) -> Vec<Outcome> {
     let reports =
-        answering(facts).filter_map(|(_, status)| Some((report(status)?, status.role == "primary")));
+        answering(facts).filter_map(|(_, status)| Some((Report::of(status)?, status.role == "primary")));
     match reports.max_by_key(|(report, is_primary)| (report.newest, *is_primary)) {
         Some((report, _)) => vec![rule(&report)],
         None => Vec::from_iter(answering(facts).next().map(|_| Outcome::skipped(NOT_SET_UP))),
@@ -59,7 +54,7 @@ pub(super) fn age(facts: &Facts) -> Vec<Outcome> {
 /// Only the primary compares the repository with the archived WAL.
 pub(super) fn recoverable(facts: &Facts) -> Vec<Outcome> {
     let mut primaries = answering(facts).filter(|(_, status)| status.role == "primary");
-    let Some(report) = primaries.find_map(|(_, status)| report(status)) else {
+    let Some(report) = primaries.find_map(|(_, status)| Report::of(status)) else {
         return for_cluster(facts, |_| Outcome::skipped("no primary has answered"));
     };
     if let Some(error) = report.listing_error.as_ref().filter(|_| report.gap.is_none()) {
@@ -96,7 +91,7 @@ pub(super) fn recoverable(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn history(facts: &Facts) -> Vec<Outcome> {
     let mut primaries = answering(facts).filter(|(_, status)| status.role == "primary");
-    let Some(report) = primaries.find_map(|(_, status)| report(status)) else {
+    let Some(report) = primaries.find_map(|(_, status)| Report::of(status)) else {
         return for_cluster(facts, |_| Outcome::skipped("no primary has answered"));
     };
     vec![match report.other_writer {
@@ -156,8 +151,8 @@ pub(super) fn verification(facts: &Facts) -> Vec<Outcome> {
 }
 
 pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
-    let is_set_up = answering(facts).any(|(_, status)| report(status).is_some());
-    each_member(facts, |_, status| match report(status) {
+    let is_set_up = answering(facts).any(|(_, status)| Report::of(status).is_some());
+    each_member(facts, |_, status| match Report::of(status) {
         None if is_set_up => Outcome::warning(
             "it has no managed backups, so as the primary it would archive nothing",
             "upgrade its agent, and check its configuration with `primacy validate`",

@@ -4,6 +4,7 @@ use super::chooser::{Chooser, POLL_INTERVAL};
 use crate::control::switchover::{self, Requested};
 use crate::control::{Handles, restart};
 use crate::http::{Answer, Outcome};
+use crate::status::poolers::Poolers;
 use crate::status::restart::RestartConditions;
 use crate::store::procedure::update;
 use primacy_core::Name;
@@ -110,7 +111,7 @@ pub(crate) async fn restart(
 }
 
 /// Switches over to `candidate`, unless another member leads already.
-pub(crate) async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
+pub(crate) async fn switch_over(agent: &Handles, poolers: &Poolers, candidate: &Name) -> Result<(), Answer> {
     let Handles { settings, status, directory, .. } = agent;
     let settings = settings.get();
     let to = Target::Member(candidate.clone());
@@ -118,7 +119,8 @@ pub(crate) async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(),
     if switchover::current_leader(status, directory).as_deref() != me {
         return Ok(());
     }
-    let answer = switchover::execute(&settings, status, directory, me, &to, Requested::Switchover).await;
+    let answer =
+        switchover::execute(&settings, status, directory, poolers, me, &to, Requested::Switchover).await;
     if answer.outcome == Outcome::Done { Ok(()) } else { Err(answer) }
 }
 

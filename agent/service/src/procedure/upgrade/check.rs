@@ -6,6 +6,7 @@ use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
 use crate::host::tasks::try_blocking;
 use crate::instance::environment;
+use crate::status::backup::OwnReport;
 use crate::store::member_key::field;
 use anyhow::{Context as _, bail, ensure};
 use primacy_core::policy::procedure::{Procedure, Upgrade};
@@ -28,6 +29,7 @@ const COLLATIONS_MAX: usize = 10;
 /// A member that is being checked.
 pub(super) struct Member<'a> {
     pub agent: &'a Handles,
+    pub backup: &'a OwnReport,
     pub postgres: &'a Postgres,
     pub upgrade: &'a MajorUpgrade,
     pub goal: &'a Upgrade,
@@ -208,7 +210,7 @@ impl Member<'_> {
         }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
         let is_managed = settings.backup.is_some();
-        let report = self.agent.status.backup.get();
+        let report = self.backup.get();
         if is_managed && Option::as_ref(&report).is_some_and(|report| report.newest.is_some()) {
             return Ok(None);
         }

@@ -6,6 +6,7 @@ use super::old_directories::{last_replaced, obstacle};
 use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
 use crate::host::tasks::try_blocking;
+use crate::status::backup::OwnReport;
 use anyhow::{Context as _, bail, ensure};
 use primacy_core::Name;
 use primacy_core::instance::Instance;
@@ -33,6 +34,7 @@ impl Task {
 pub(in crate::procedure) async fn run(
     agent: &Handles,
     postgres: &Postgres,
+    report: &OwnReport,
     goal: &Cleanup,
     task: Task,
 ) -> anyhow::Result<Findings> {
@@ -45,7 +47,7 @@ pub(in crate::procedure) async fn run(
     match task {
         Task::Check => {
             check_data(agent, postgres, deletable).await?;
-            require_backup(agent, goal).await?;
+            require_backup(agent, report, goal).await?;
             findings.has_old_directory = deletable.is_some();
             if goal.is_check {
                 findings.notes.push(describe(&me, replaced));
@@ -64,11 +66,11 @@ pub(in crate::procedure) async fn run(
 }
 
 /// On the primary, checks the new version's backup unless the operator has waived that.
-async fn require_backup(agent: &Handles, goal: &Cleanup) -> anyhow::Result<()> {
+async fn require_backup(agent: &Handles, report: &OwnReport, goal: &Cleanup) -> anyhow::Result<()> {
     let is_primary = agent.status.node_is(|node| matches!(node.instance(), Instance::Primary { .. }));
     if is_primary
         && !goal.waives_backup
-        && let Err(error) = check_backup(agent, goal.is_check).await
+        && let Err(error) = check_backup(agent, report, goal.is_check).await
     {
         bail!(
             "the new version has no sound backup: {error:#}. To delete the directories nevertheless, pass \
@@ -132,7 +134,7 @@ async fn check_data(
 
 /// Checks that the repository has a backup of the new version, from which the newest commits can be
 /// recovered. The check before the operator's confirmation `reads_files`, which takes as long as a restore.
-async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> {
+async fn check_backup(agent: &Handles, report: &OwnReport, reads_files: bool) -> anyhow::Result<()> {
     let settings = agent.settings.get();
     let backup =
         settings.backup.clone().context("the cluster has no managed backups, so take and check your own")?;
@@ -141,7 +143,7 @@ async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> 
     let system = view.initialize.as_ref().and_then(|it| it.system).context("the cluster has no data")?;
     let recoverable = timeout(SURVEY_TIMEOUT, tool.check_recoverable(system.0, view.epoch().0)).await;
     recoverable.context("the repository has not answered")??;
-    let report = Option::clone(&agent.status.backup.get()).unwrap_or_default();
+    let report = Option::clone(&report.get()).unwrap_or_default();
     ensure!(!report.has_page_errors, "it has pages with a wrong checksum");
     if let Some(error) = report.verifications.error {
         bail!("`primacy backup verify` must succeed, but has last failed: {error}");

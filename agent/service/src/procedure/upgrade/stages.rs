@@ -7,6 +7,7 @@ use crate::control::Handles;
 use crate::host::tasks::try_blocking;
 use crate::host::{majors, random};
 use crate::instance::{archive, convert, environment};
+use crate::status::backup::OwnReport;
 use anyhow::{Context as _, anyhow, bail};
 use primacy_core::instance::Data;
 use primacy_core::policy::procedure::{
@@ -63,6 +64,7 @@ impl Task {
 pub(in crate::procedure) async fn run(
     agent: &Handles,
     postgres: &Postgres,
+    backup: &OwnReport,
     procedure: &Procedure,
     goal: &Upgrade,
     task: Task,
@@ -74,7 +76,7 @@ pub(in crate::procedure) async fn run(
     match task {
         Task::Check => {
             let upgrade = open().await?;
-            let member = Member { agent, postgres, upgrade: &upgrade, goal };
+            let member = Member { agent, postgres, backup, upgrade: &upgrade, goal };
             findings = member.check(procedure, Version::parse(&goal.to)?).await?;
         }
         Task::Prepare => {

@@ -88,7 +88,7 @@ impl<'a> Keeper<'a> {
             sleep(SHORT_INTERVAL).await;
         }
         tracing::info!("proxy: PgBouncer {} is listening on {address} (pooler)", self.program.version);
-        let reports = &state.control.status.pgbouncer.reports;
+        let reports = &state.control.poolers.pgbouncer.reports;
         reports.send_modify(|reports| drop(reports.instances.insert(address.clone(), Report::default())));
         let keep = async {
             loop {
@@ -114,7 +114,7 @@ impl<'a> Keeper<'a> {
         loop {
             let pools = pools::from_rows(&limited(console.show("POOLS")).await?);
             limited(self.refused.check(state, &mut console, &pools)).await?;
-            let reports = state.control.status.pgbouncer.reports.borrow().clone();
+            let reports = state.control.poolers.pgbouncer.reports.borrow().clone();
             state.health.send_modify(|health| {
                 health.is_running = true;
                 health.is_paused = reports.instances.values().any(|report| report.is_paused);

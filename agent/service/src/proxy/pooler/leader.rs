@@ -109,7 +109,7 @@ async fn follow_connection(
         match drain.filter(|request| request.id != report(state).drained) {
             // A request that waits at the leader could not carry the result.
             Some(request) => {
-                let mut reports = state.control.status.pgbouncer.reports.subscribe();
+                let mut reports = state.control.poolers.pgbouncer.reports.subscribe();
                 let done = reports.wait_for(|all| all.instances.values().any(|it| it.drained == request.id));
                 drop(timeout(SHORT_INTERVAL, done).await);
                 seen.clear();
@@ -136,11 +136,11 @@ fn apply(state: &State, answer: PoolerAnswer) {
     }
     state.announcement.send_replace(Some(answer.announcement));
     update_leader(state);
-    let status = &state.control.status;
-    let known = *status.pgbouncer.requests.borrow();
+    let poolers = &state.control.poolers;
+    let known = *poolers.pgbouncer.requests.borrow();
     if let Some(request) = answer.announcement.drain.filter(|request| request.id != known) {
-        status.poolers.announce(request);
-        status.pgbouncer.requests.send_replace(request.id);
+        poolers.announce(request);
+        poolers.pgbouncer.requests.send_replace(request.id);
     }
 }
 
@@ -172,9 +172,9 @@ async fn ask(state: &State, connection: &mut Connection, seen: &str) -> Result<P
 fn report(state: &State) -> PoolerReport {
     let settings = state.settings.borrow();
     let health = state.health.borrow();
-    let status = &state.control.status;
-    let task = status.pgbouncer.reports.borrow().instances.values().next().cloned().unwrap_or_default();
-    let open = status.poolers.open.borrow();
+    let poolers = &state.control.poolers;
+    let task = poolers.pgbouncer.reports.borrow().instances.values().next().cloned().unwrap_or_default();
+    let open = poolers.open.borrow();
     let mut report = PoolerReport {
         id: state.id,
         name: ProxyPorts { read_write: Some(settings.listen.clone()), ..ProxyPorts::default() }.name(),

@@ -1,9 +1,9 @@
 //! Reads PgBouncer's pools, and renders the pooler's metrics.
 
 use super::state::Health;
-use crate::patroni::Page;
 use crate::pgbouncer::{ADMIN_DATABASE, Row, established_servers};
 use crate::status::poolers::Pool;
+use primacy_base::metrics::Page;
 
 /// A value for each pool.
 struct PoolMetric {

@@ -27,7 +27,7 @@ pub(super) async fn supervise(state: &State) {
             Ok(process) => process.run().await,
             Err(error) => Err(error),
         };
-        state.control.status.pgbouncer.reports.send_modify(|reports| reports.instances.clear());
+        state.control.poolers.pgbouncer.reports.send_modify(|reports| reports.instances.clear());
         state.health.send_modify(|health| {
             health.is_running = false;
             health.is_paused = false;

@@ -7,7 +7,7 @@ use crate::host::{random, secret};
 use crate::pgbouncer::Shared;
 use crate::proxy::discovery::Destinations;
 use crate::status::StatusHandle;
-use crate::status::poolers::{Pool, Roles};
+use crate::status::poolers::{Pool, Poolers, Roles};
 use primacy_core::policy::pooler::Announcement;
 use primacy_tls::Secret;
 use std::sync::Arc;
@@ -56,7 +56,8 @@ impl State {
         destinations: watch::Receiver<Destinations>,
         directory: Directory,
     ) -> anyhow::Result<State> {
-        let mut control = Shared::new(admin_login(&settings)?, String::new(), StatusHandle::new().0);
+        let mut control =
+            Shared::new(admin_login(&settings)?, String::new(), StatusHandle::new().0, Poolers::default());
         control.socket = Some(directory.socket(settings.listen.port));
         Ok(State {
             id: random::nonzero_u64()?,

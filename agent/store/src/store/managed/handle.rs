@@ -9,6 +9,7 @@ use super::supervisor::{Outputs, Supervisor};
 use super::upkeep::Upkeep;
 use crate::config::Settings;
 use crate::host::tasks::spawn_permanent;
+use crate::status::Shared;
 use crate::status::StatusHandle;
 use crate::status::etcd::EtcdReport;
 use crate::store::StoreClient;
@@ -83,10 +84,11 @@ impl Supervision {
         self.report.clone()
     }
 
-    /// Keeps the endpoints of `client` and the metrics in `status` current, and shuts the agent down if its etcd cluster
-    /// is replaced.
-    pub fn connect(&self, client: &StoreClient, status: &StatusHandle) {
-        let StoreClient::Etcd(client) = client else { return };
+    /// Keeps the endpoints of `client` current, and shuts the agent down if its etcd cluster is replaced. Returns the state of the
+    /// local member, which is `None` on a host without one.
+    pub fn connect(&self, client: &StoreClient, status: &StatusHandle) -> Shared<Option<EtcdReport>> {
+        let local = Shared::default();
+        let StoreClient::Etcd(client) = client else { return local };
         let mut roster = self.roster.clone();
         let client = client.etcd.clone();
         spawn_permanent(follow_leader(client.clone(), self.leader.clone()));
@@ -97,7 +99,7 @@ impl Supervision {
             }
         });
         let mut report = self.report();
-        let shared = status.etcd.writer();
+        let shared = local.clone();
         let is_spare = self.is_spare.clone();
         spawn_permanent(async move {
             while report.changed().await.is_ok() {
@@ -119,6 +121,7 @@ impl Supervision {
             replaced.await;
             status.send(Command::Shutdown);
         });
+        local
     }
 
     /// Completes when the agent has to restart in order to use a recovered etcd cluster.

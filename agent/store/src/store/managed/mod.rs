@@ -20,6 +20,7 @@ mod handle;
 mod launch;
 mod local;
 mod lock;
+mod metrics;
 mod observer;
 mod process;
 mod program;
@@ -39,6 +40,7 @@ pub use commands::{
 };
 pub use comparison::{DAMAGE_HINT, differing_members};
 pub use handle::Supervision;
+pub use metrics::metrics;
 pub use program::Program;
 pub use recovery::Recovery;
 pub use restart::restart;

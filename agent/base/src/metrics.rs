@@ -1,5 +1,6 @@
 //! A writer for the Prometheus text format.
 
+use crate::config::Settings;
 use std::fmt::{Display, Write};
 
 /// A page of metrics that share a prefix and some labels.
@@ -18,6 +19,11 @@ impl Page {
     pub fn new(prefix: &'static str, scope: &str, member: Option<&str>) -> Page {
         let name = member.map(|name| format!(",name=\"{name}\"")).unwrap_or_default();
         Page { prefix, labels: label("scope", scope) + &name, name: String::new(), text: String::new() }
+    }
+
+    /// An empty page for the member with these `settings`.
+    pub fn of_member(prefix: &'static str, settings: &Settings) -> Page {
+        Page::new(prefix, &settings.scope, Some(settings.name.as_str()))
     }
 
     /// Begins a metric. Totals and Patroni's WAL positions are counters, and all others are gauges.
@@ -40,7 +46,8 @@ impl Page {
         self.sample(&[], value);
     }
 
-    pub(super) fn flag(&mut self, name: &str, help: &str, on: bool) {
+    /// Adds a metric that is 0 or 1.
+    pub fn flag(&mut self, name: &str, help: &str, on: bool) {
         self.put(name, help, u8::from(on));
     }
 }
