@@ -3,9 +3,8 @@
 //! The agent runs a [`primacy_core::Node`] on one thread and executes its effects on etcd, PostgreSQL and the
 //! guard. Started as `primacy guard`, the same executable is the guard process that fences PostgreSQL.
 //!
-//! This crate has the subcommands in [`cli`], and the agent's startup, reload and shutdown in [`daemon`]. The layers below are,
-//! from the top: [`primacy_service`], [`primacy_instance`], [`primacy_store`] and [`primacy_base`]. Each crate imports the
-//! modules of the lower ones at its root, so a module has the same path everywhere.
+//! This crate has the subcommands in [`cli`], and the agent's startup, reload and shutdown in [`daemon`]. The crates below are,
+//! from the top: [`primacy_api`], [`primacy_features`], [`primacy_instance`], [`primacy_store`] and [`primacy_member`].
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod cli;
@@ -13,13 +12,7 @@ mod daemon;
 
 use clap::{CommandFactory as _, FromArgMatches as _};
 use cli::{Cli, Command};
-use primacy_base::{config, host, http, status, telemetry};
-use primacy_instance::instance;
-use primacy_service::{
-    api, backup, control, doctor, offline, pgbouncer, pki, poolers, procedure, proxy, rotation, setup,
-    warming,
-};
-use primacy_store::{patroni, peer, store};
+use primacy_member::host;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -30,8 +23,8 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
-    primacy_process::confine_root();
-    host::memory::release_large_buffers();
+    primacy_os::confine_root();
+    primacy_os::allocator::release_large_buffers();
     let definition = cli::help::with_groups(Cli::command());
     let matches = definition.get_matches_from(cli::arguments::arguments(arguments.clone()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

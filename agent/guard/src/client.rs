@@ -283,7 +283,7 @@ impl Client {
 
 /// Starts a guard through a short-lived launcher process, so that the guard is not a child of the agent.
 async fn start(location: &Location, deadline: Instant) -> Result<(), Error> {
-    let mut launcher = tokio::process::Command::from(primacy_process::command(&location.program));
+    let mut launcher = tokio::process::Command::from(primacy_os::command(&location.program));
     launcher.arg("guard").arg("--launch").args(location.options.arguments());
     launcher.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
     let status = timeout_at(deadline, launcher.status()).await.map_err(|_| Error::TimedOut)??;
@@ -300,7 +300,7 @@ async fn start(location: &Location, deadline: Instant) -> Result<(), Error> {
 /// # Errors
 /// Describes why the executable cannot take over from a running guard.
 pub async fn check_executable(executable: &Executable, deadline: Instant) -> Result<Upgrade, String> {
-    let mut probe = tokio::process::Command::from(primacy_process::command(&executable.path));
+    let mut probe = tokio::process::Command::from(primacy_os::command(&executable.path));
     probe.args(["guard", FORMATS_OPTION]).env_clear().stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout_at(deadline, probe.output()).await.map_err(|_| "it did not finish in time")?;
     let output = output.map_err(|error| format!("it cannot be executed: {error}"))?;
@@ -326,7 +326,7 @@ pub fn program() -> std::io::Result<PathBuf> {
 /// # Errors
 /// Fails if the program cannot be started.
 pub fn launch(options: &Options) -> std::io::Result<()> {
-    let mut guard = primacy_process::command(program()?);
+    let mut guard = primacy_os::command(program()?);
     guard.arg("guard").args(options.arguments());
     guard.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(log(&options.run_dir));
     guard.spawn().map(drop)

@@ -62,7 +62,7 @@ impl Scan {
     /// Keeps the processes off one of the calling thread's CPUs.
     pub(crate) fn leave_one_cpu(&self) {
         for (pid, _) in &self.left {
-            primacy_process::leave_one_cpu(*pid);
+            primacy_os::leave_one_cpu(*pid);
         }
     }
 

@@ -3,9 +3,9 @@
 use super::adopt_args::{AdoptArgs, GenerateArgs};
 use super::etcd_args::EtcdCommand;
 use super::{help, provision};
-use crate::config::{Endpoint, StoreUrl, parse_duration, parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
+use primacy_member::settings::{Endpoint, StoreUrl, parse_duration, parse_future_time, parse_time};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;

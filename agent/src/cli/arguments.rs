@@ -1,6 +1,6 @@
 //! Accepts the command lines of `patroni` and `patronictl`.
 
-use crate::config::is_yaml;
+use primacy_member::settings::is_yaml;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 

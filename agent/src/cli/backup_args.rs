@@ -1,12 +1,12 @@
 //! The options of `primacy backup` and `primacy restore`. The doc comments here are the text of `--help` and of the man pages.
 
-use crate::backup::secrets::Secrets;
-use crate::backup::target::Target;
 use crate::cli::etcd_args::Config;
 use crate::cli::failure::Failure;
 use crate::cli::provision::{Format, read_secret};
-use crate::config::Section;
 use clap::{Args, Subcommand};
+use primacy_features::backup::secrets::Secrets;
+use primacy_features::backup::target::Target;
+use primacy_member::settings::Section;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -67,7 +67,7 @@ pub(crate) enum BackupCommand {
     },
     /// Restore the files for bootstrap.from_backup; the agent runs this
     #[command(hide = true)]
-    RestoreFiles(crate::setup::restore_files::Request),
+    RestoreFiles(primacy_features::setup::restore_files::Request),
 }
 
 /// The arguments of `backup setup`.

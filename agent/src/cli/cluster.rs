@@ -2,10 +2,10 @@
 
 use super::args::{Cluster, Members, Role};
 use super::failure::Failure;
-use crate::config::{ClientOptions, Endpoint, Settings, Source};
-pub(super) use crate::control::access::{read_cluster, read_store, store_client};
-use crate::host::service_user;
-use crate::store::directory::{Contents, Member};
+pub(super) use primacy_features::command::access::{read_cluster, read_store, store_client};
+use primacy_member::host::service_user;
+use primacy_member::settings::{ClientOptions, Endpoint, Settings, Source};
+use primacy_store::records::directory::{Contents, Member};
 
 /// The configuration named by `-c` or by patronictl's environment variable, or else a default one.
 pub(super) fn source(cluster: &Cluster) -> Source {

@@ -2,12 +2,13 @@
 
 use super::failure::Failure;
 use super::provision::quoted;
-use crate::config::{Address, Endpoint, Settings};
-use crate::pki::{Authority, CA_CERTIFICATE};
-use crate::setup::connection_string::Target;
-use crate::status::routing::MemberUrls;
-use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, addresses};
+use primacy_features::credentials::pki::{Authority, CA_CERTIFICATE};
+use primacy_features::setup::connection_string::Target;
+use primacy_member::settings::{Address, Endpoint, Settings};
+use primacy_member::status::routing::MemberUrls;
+use primacy_store::StoreClient;
+use primacy_store::records::addresses;
+use primacy_store::records::snapshot::Snapshot;
 
 /// The addresses of all known database members, including those that are down.
 pub(super) struct Routes<'a> {

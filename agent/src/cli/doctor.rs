@@ -4,9 +4,9 @@ use super::args::{DoctorArgs, Output};
 use super::cluster::{settings, source};
 use super::failure::{Code, Failure};
 use super::terminal::{print, printable, tsv, yaml};
-use crate::doctor::collect;
-use crate::doctor::outcome::{Outcome, Verdict};
-use crate::doctor::rules::{Skip, judge};
+use primacy_api::doctor::collect;
+use primacy_api::doctor::outcome::{Outcome, Verdict};
+use primacy_api::doctor::rules::{Skip, judge};
 use serde_json::json;
 use std::collections::BTreeSet;
 

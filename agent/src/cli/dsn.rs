@@ -6,8 +6,8 @@ use super::connecting::Routes;
 use super::failure::Failure;
 use super::survey;
 use super::terminal::{notify, print_line};
-use crate::config::{STORE, Settings};
-use crate::store::snapshot::Snapshot;
+use primacy_member::settings::{STORE, Settings};
+use primacy_store::records::snapshot::Snapshot;
 use std::io::IsTerminal as _;
 
 pub(super) async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ fn dsn(snapshot: &Snapshot, name: Option<&str>, role: Role) -> Result<String, Fa
 mod tests {
     use super::*;
     use crate::cli::failure::Code;
-    use crate::store::directory::Contents;
+    use primacy_store::records::directory::Contents;
 
     #[test]
     fn selects_member_by_role_or_name() {

@@ -4,10 +4,10 @@ use super::args::{Cluster, EditArgs, FormatArgs, Output};
 use super::cluster::{settings, source, store_client};
 use super::failure::Failure;
 use super::terminal::{confirm, notify, print, read_input, tsv, yaml};
-use crate::config::{Section, Settings, document, patch};
-use crate::control::{ignored_in_dynamic, validate_dynamic};
-use crate::store::StoreClient;
-use crate::store::dynamic_config::{Change, ChangeError, Stored, change, read};
+use primacy_features::config_change::{ignored_in_dynamic, validate_dynamic};
+use primacy_member::settings::{Section, Settings, document, patch};
+use primacy_store::StoreClient;
+use primacy_store::records::dynamic_config::{Change, ChangeError, Stored, change, read};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -120,10 +120,8 @@ fn open_editor(before: &Section) -> Result<Section, Failure> {
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| Failure::not_done(format!("{}: {error}", path.display())))?;
     // The shell is needed because the variable may contain arguments.
-    let ended = primacy_process::system_command("sh")
-        .args(["-c", &format!("{editor} \"$1\""), "sh"])
-        .arg(&path)
-        .status();
+    let ended =
+        primacy_os::system_command("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(&path).status();
     let text = read_input(&path);
     // A leftover file is harmless: only this user can read it.
     let _ = fs::remove_file(&path);
@@ -183,7 +181,7 @@ mod tests {
                     {listen: '127.0.0.1:1', data_dir: /data/pg0, bin_dir: /usr/lib/postgresql/15/bin, \
                     parameters: {max_connections: 200}}}";
         fs::write(&path, file).expect("a file");
-        let source = crate::config::Source::of(Some(&path));
+        let source = primacy_member::settings::Source::of(Some(&path));
         let validate =
             async |after| validate_dynamic(&source, Section::new(), section(after).expect("YAML")).await;
         assert_eq!(validate("{ttl: 9, postgresql: {parameters: {work_mem: 1MB, my.own: 1}}}").await, Ok(()));

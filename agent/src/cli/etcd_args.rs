@@ -71,7 +71,7 @@ pub(crate) enum EtcdCommand {
 /// Parses a host name or an IP address.
 pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let host = text.trim().trim_matches(['[', ']']);
-    crate::config::is_host(host)
+    primacy_member::settings::is_host(host)
         .then(|| host.to_owned())
         .ok_or("expected a host name or an IP address, without a port")
 }

@@ -5,9 +5,9 @@ use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::Failure;
 use super::provision::Format;
 use super::terminal::{self, check_write, printable};
-use crate::config::{Endpoint, Rest};
-use crate::http;
 use http_body_util::BodyExt;
+use primacy_member::http;
+use primacy_member::settings::{Endpoint, Rest};
 use serde_json::Value;
 use std::ops::ControlFlow;
 

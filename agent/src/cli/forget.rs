@@ -4,8 +4,8 @@ use super::args::Members;
 use super::cluster::{read_cluster, settings_and_names, store_client};
 use super::failure::Failure;
 use super::terminal::print_line;
-use crate::config::STORE;
-use crate::store::hosts;
+use primacy_member::settings::STORE;
+use primacy_store::records::hosts;
 
 pub(super) async fn run(args: &Members) -> Result<(), Failure> {
     let (settings, names) = settings_and_names(args)?;

@@ -4,8 +4,8 @@ use super::adopt_args::GenerateArgs;
 use super::failure::Failure;
 use super::stolon::{self, Conversion, Keeper};
 use super::terminal::{notify, print, yaml};
-use crate::config::Section;
 use anyhow::{Context as _, ensure};
+use primacy_member::settings::Section;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::Write as _;
@@ -58,7 +58,7 @@ pub(super) fn run(args: &GenerateArgs) -> Result<(), Failure> {
 
 /// Runs [`SETTINGS_QUERY`].
 fn query(dsn: &str) -> anyhow::Result<Value> {
-    let mut psql = primacy_process::system_command("psql");
+    let mut psql = primacy_os::system_command("psql");
     psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", dsn, "-c", SETTINGS_QUERY]);
     psql.env("PGOPTIONS", primacy_postgres::INSPECTION_OPTIONS);
     let output = psql.output().context("could not run psql")?;
@@ -168,7 +168,7 @@ fn document(server: &Value, host: &str, address: &str, etcd: &str) -> Section {
 #[cfg(test)]
 mod tests {
     use super::{HEADER, document, yaml};
-    use crate::config::Source;
+    use primacy_member::settings::Source;
     use serde_json::json;
 
     #[test]

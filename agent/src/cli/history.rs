@@ -4,11 +4,11 @@ use super::args::{FormatArgs, Output};
 use super::cluster::{read_cluster, settings};
 use super::failure::Failure;
 use super::terminal::{cell, print, table, tsv, yaml};
-use crate::instance::losses::LossReport;
-use crate::patroni;
-use crate::status::elections;
-use crate::store::snapshot::Snapshot;
+use primacy_api::patroni;
 use primacy_core::Lsn;
+use primacy_instance::losses::LossReport;
+use primacy_member::status::elections;
+use primacy_store::records::snapshot::Snapshot;
 use serde_json::{Value, json};
 
 const CHANGES: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
@@ -104,7 +104,7 @@ fn tables(changes: &[Value], losses: &[LossReport]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::directory::Contents;
+    use primacy_store::records::directory::Contents;
 
     #[test]
     fn formats_switches_and_losses() {

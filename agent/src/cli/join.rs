@@ -4,12 +4,12 @@ use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Provisioned, StartArgs, ask_token, endpoint, read_secret};
 use super::terminal::print;
-use crate::config::{Endpoint, Settings};
-use crate::host::account::Account;
-use crate::pki::Token;
-use crate::setup::join::{self, Application};
-use crate::setup::{Options, Sizing};
-use crate::store::etcd::etcd_health;
+use primacy_features::credentials::pki::Token;
+use primacy_features::setup::join::{self, Application};
+use primacy_features::setup::{Options, Sizing};
+use primacy_member::host::account::Account;
+use primacy_member::settings::{Endpoint, Settings};
+use primacy_store::backends::etcd::etcd_health;
 use std::path::PathBuf;
 
 /// The arguments of `join`.

@@ -6,16 +6,16 @@ use super::failure::Failure;
 use super::survey::{self, NO_ANSWER, Survey};
 use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
 use super::tree;
-use crate::config::{Address, STORE, Section, Settings, pause};
-use crate::patroni;
-use crate::status::advice::Available;
-use crate::status::progress::ProgressReport;
-use crate::store::managed::split_members;
-use crate::store::member_key::field;
-use crate::store::snapshot::Snapshot;
-use crate::store::split;
-use crate::store::switchover::ScheduledSwitchover;
 use comfy_table::CellAlignment;
+use primacy_api::patroni;
+use primacy_features::managed_etcd::split_members;
+use primacy_member::settings::{Address, STORE, Section, Settings, pause};
+use primacy_member::status::advice::Available;
+use primacy_member::status::progress::ProgressReport;
+use primacy_store::records::member_key::field;
+use primacy_store::records::snapshot::Snapshot;
+use primacy_store::records::split;
+use primacy_store::records::switchover::ScheduledSwitchover;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, Write as _};
@@ -333,7 +333,7 @@ fn format_progress(progress: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::directory::{Contents, Member};
+    use primacy_store::records::directory::{Contents, Member};
 
     #[test]
     fn tree_prefix_appears_only_in_table() {

@@ -48,12 +48,12 @@ mod upgrade_postgres;
 mod validate;
 mod version;
 
-use crate::control::failure;
 use args::Members;
 pub(crate) use args::{Cli, Command};
 use clap::CommandFactory as _;
 pub(crate) use failure::Code;
 use failure::Failure;
+use primacy_features::command::failure;
 use std::io::Write as _;
 use std::path::Path;
 

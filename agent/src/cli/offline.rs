@@ -1,15 +1,15 @@
-//! `primacy adopt`, `remove` and `rebuild-store`. [`crate::offline`] does the work, and asks its questions through [`Terminal`].
+//! `primacy adopt`, `remove` and `rebuild-store`. [`primacy_features::offline`] does the work, and asks its questions through [`Terminal`].
 
 use super::adopt_args::AdoptArgs;
 use super::args::{Cluster, RebuildArgs, RemoveArgs};
 use super::cluster::{settings, source};
 use super::failure::Failure;
 use super::terminal::{confirm_loss, notify, print, print_line, prompt};
-use crate::config::Settings;
 use crate::daemon::checks;
-use crate::host::service_user::become_owner_of;
-use crate::offline::adopt::{self, Adoption, Report};
-use crate::offline::{Operator, rebuild, remove};
+use primacy_features::offline::adopt::{self, Adoption, Report};
+use primacy_features::offline::{Operator, rebuild, remove};
+use primacy_member::host::service_user::become_owner_of;
+use primacy_member::settings::Settings;
 
 /// The operator at the terminal.
 pub(super) struct Terminal;
@@ -79,5 +79,5 @@ pub(super) async fn remove(args: &RemoveArgs) -> Result<(), Failure> {
         exclude: args.exclude.clone(),
     };
     remove::run(&Terminal, &settings, &removal).await?;
-    print_line(&format!("removed cluster {} from {}", settings.scope, crate::config::STORE))
+    print_line(&format!("removed cluster {} from {}", settings.scope, primacy_member::settings::STORE))
 }

@@ -4,10 +4,10 @@ use super::args::{Cluster, PauseArgs};
 use super::cluster::{read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::terminal::print;
-use crate::config::pause::{disable, enable};
-use crate::config::{STORE, Settings};
-use crate::store::member_key::field;
 use primacy_core::pause::FOREVER;
+use primacy_member::settings::pause::{disable, enable};
+use primacy_member::settings::{STORE, Settings};
+use primacy_store::records::member_key::field;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

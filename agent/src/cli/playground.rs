@@ -3,9 +3,9 @@
 use super::failure::Failure;
 use super::provision::quoted;
 use super::terminal::print;
-use crate::setup::Options;
-use crate::setup::playground::{Playground, RESTART_DELAY};
 use futures_util::future::select_all;
+use primacy_features::setup::Options;
+use primacy_features::setup::playground::{Playground, RESTART_DELAY};
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -5,9 +5,9 @@ use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
 use super::provision::Format;
 use super::terminal::{print, print_line};
-use crate::procedure::command::{abort, describe, follow, result, title, unreadable};
-use crate::store::directory::Contents;
-use crate::store::procedure::{find, is_unreadable};
+use primacy_features::procedure::command::{abort, describe, follow, result, title, unreadable};
+use primacy_store::records::directory::Contents;
+use primacy_store::records::procedure::{find, is_unreadable};
 
 pub(super) async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;

@@ -2,10 +2,10 @@
 
 use super::failure::Failure;
 use super::terminal::prompt;
-use crate::config::{Address, DEFAULT_PATH, Endpoint, parse_duration};
-use crate::pki::Token;
-use crate::setup::protocol::Ports;
-use crate::setup::{HugePages, Installed, service};
+use primacy_features::credentials::pki::Token;
+use primacy_features::setup::protocol::Ports;
+use primacy_features::setup::{HugePages, Installed, service};
+use primacy_member::settings::{Address, DEFAULT_PATH, Endpoint, parse_duration};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;

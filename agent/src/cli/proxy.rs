@@ -2,10 +2,13 @@
 
 use super::failure::Failure;
 use super::terminal::{notify, print};
-use crate::config::{ClientOptions, PoolerSettings, ProxySettings, Settings, Source, StoreUrl};
-use crate::proxy::standalone::Configuration;
-use crate::{http, proxy};
 use clap::Args;
+use primacy_features::pooler::managed::check_pooler;
+use primacy_features::proxy;
+use primacy_features::proxy::standalone::Configuration;
+use primacy_features::routing::sockets;
+use primacy_member::http;
+use primacy_member::settings::{ClientOptions, PoolerSettings, ProxySettings, Settings, Source, StoreUrl};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -79,21 +82,21 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
             notify(&format!("warning: ignoring {key}"));
         }
     }
-    problems.extend(proxy::check_source(&settings.proxy.ports).err().map(|error| format!("{error:#}")));
+    problems.extend(sockets::check_source(&settings.proxy.ports).err().map(|error| format!("{error:#}")));
     let mut sockets = Vec::new();
     if let Some(pooler) = &pooler {
-        problems.extend(proxy::check_pooler(&settings, pooler).await);
+        problems.extend(check_pooler(&settings, pooler).await);
     }
     let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
     for (key, address) in settings.proxy.ports.addresses().chain(pooled).filter(|_| !ignore_ports) {
-        match proxy::bind(key, address).await {
+        match sockets::bind(key, address).await {
             Ok(socket) => sockets.push(socket),
             Err(error) => {
                 problems.push(format!("{error:#}; pass --ignore-listen-port if this proxy is running"))
             }
         }
     }
-    crate::config::refuse(problems)?;
+    primacy_member::settings::refuse(problems)?;
     print(&format!("valid: proxy for cluster {}", settings.scope))
 }
 

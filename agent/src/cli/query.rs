@@ -5,8 +5,8 @@ use super::cluster::settings;
 use super::dsn;
 use super::failure::Failure;
 use super::terminal::notify;
+use primacy_os::{traverse, trusted_path};
 use primacy_postgres::conninfo;
-use primacy_process::{traverse, trusted_path};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ pub(super) async fn run(args: &QueryArgs) -> Result<(), Failure> {
 fn psql(beside: Option<PathBuf>, options: &[(&str, String)], script: Option<&Path>) -> Command {
     let preferred = beside.unwrap_or_else(|| "psql".into());
     if !rustix::process::geteuid().is_root() {
-        return primacy_process::command(preferred);
+        return primacy_os::command(preferred);
     }
     let trusted = trusted_path(&preferred).or_else(|| trusted_path(Path::new("psql")));
     // A key of the form ENGINE:NAME makes libpq load a library.
@@ -45,10 +45,10 @@ fn psql(beside: Option<PathBuf>, options: &[(&str, String)], script: Option<&Pat
         None => "another user can replace psql",
         Some(_) if names_engine => "sslkey names an engine",
         Some(_) if script.is_some_and(belongs_to_other_user) => "another user can change the file",
-        Some(program) => return primacy_process::system_command(program),
+        Some(program) => return primacy_os::system_command(program),
     };
     notify(&format!("note: psql runs as the agent's user, because {reason}"));
-    primacy_process::command(preferred)
+    primacy_os::command(preferred)
 }
 
 /// Whether a part of the path belongs neither to root nor to the user who has run `sudo`. A script can run shell commands.

@@ -7,8 +7,8 @@ use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::switchover::report;
 use super::terminal::{confirm, confirm_loss, notify, print_line};
-use crate::config::{Endpoint, Rest};
-use crate::http::{self, Answer};
+use primacy_member::http::{self, Answer};
+use primacy_member::settings::{Endpoint, Rest};
 use serde_json::json;
 use std::ops::ControlFlow;
 

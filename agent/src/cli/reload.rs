@@ -5,8 +5,8 @@ use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
-use crate::config::{Endpoint, Rest};
-use crate::http::{self, Answer, Outcome};
+use primacy_member::http::{self, Answer, Outcome};
+use primacy_member::settings::{Endpoint, Rest};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -46,7 +46,7 @@ pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
 async fn reload(rest: &Rest, address: &Endpoint) -> Result<String, Failure> {
     let before = events::last_id(rest, address).await?;
     let response =
-        http::command(rest, address, "/reload", crate::api::NUMBERED, http::RESPONSE_TIMEOUT).await;
+        http::command(rest, address, "/reload", primacy_api::NUMBERED, http::RESPONSE_TIMEOUT).await;
     let Answer { code, outcome, text } = response.map_err(|error| Failure::request_failed(address, error))?;
     if code == 401 {
         return Err(Failure::not_done(format!(

@@ -3,12 +3,12 @@
 use super::failure::Failure;
 use super::provision::{Format, endpoint, quoted, read_secret};
 use super::terminal::{print, prompt};
-use crate::config::{Address, Endpoint, ProxySettings};
-use crate::pki::{Pin, Token};
-use crate::setup::connection_string::Target;
-use crate::setup::pooler::{NewPooler, Pooled, PoolerProgram};
-use crate::setup::proxy::{Created, NewProxy, ProxyFiles};
-use crate::setup::service;
+use primacy_features::credentials::pki::{Pin, Token};
+use primacy_features::setup::connection_string::Target;
+use primacy_features::setup::pooler::{NewPooler, Pooled, PoolerProgram};
+use primacy_features::setup::proxy::{Created, NewProxy, ProxyFiles};
+use primacy_features::setup::service;
+use primacy_member::settings::{Address, Endpoint, ProxySettings};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 

@@ -1,8 +1,8 @@
 //! Converts a Stolon cluster specification to a member's configuration.
 
-use crate::config::Section;
 use anyhow::{Context as _, bail, ensure};
 use jiff::SignedDuration;
+use primacy_member::settings::Section;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -234,7 +234,7 @@ fn reason(key: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Settings;
+    use primacy_member::settings::Settings;
 
     fn converted(input: &Value, keeper: &Keeper) -> (Settings, Vec<String>) {
         let input = format!("\u{feff}{input}\r\n");

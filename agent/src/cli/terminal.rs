@@ -3,9 +3,9 @@
 //! Every function escapes control characters. Text from etcd or from another member is written only through them.
 
 use super::failure::Failure;
-use crate::host::escape::{is_unsafe, printable_lines};
-pub(super) use crate::host::escape::{notify, printable};
 use comfy_table::{Table, presets};
+use primacy_member::host::escape::{is_unsafe, printable_lines};
+pub(super) use primacy_member::host::escape::{notify, printable};
 use serde::Serialize;
 use serde_json::Value;
 use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _};

@@ -6,10 +6,10 @@ use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation};
 use super::terminal::{notify, print};
-use crate::host::service_user::become_owner_of;
-use crate::pki::{Authority, Token, revocation};
-use crate::store::hosts;
 use jiff::Timestamp;
+use primacy_features::credentials::pki::{Authority, Token, revocation};
+use primacy_member::host::service_user::become_owner_of;
+use primacy_store::records::hosts;
 use serde_json::json;
 
 pub(super) async fn run(args: &TokenArgs) -> Result<(), Failure> {

@@ -6,15 +6,15 @@ use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
 use super::provision::quoted;
 use super::terminal::{confirm, confirm_loss, notify, print, print_line};
-use crate::config::Settings;
-use crate::procedure::command::{begin, follow, require_none, result};
-use crate::procedure::old_directories;
-use crate::store::StoreClient;
-use crate::store::directory::Contents;
-use crate::store::member_key::field;
-use crate::store::procedure::find;
 use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Upgrade};
+use primacy_features::procedure::command::{begin, follow, require_none, result};
+use primacy_features::procedure::old_directories;
+use primacy_member::settings::Settings;
 use primacy_postgres::Version;
+use primacy_store::StoreClient;
+use primacy_store::records::directory::Contents;
+use primacy_store::records::member_key::field;
+use primacy_store::records::procedure::find;
 use std::collections::BTreeSet;
 
 const CONSEQUENCES: [&str; 2] = [

@@ -3,12 +3,12 @@
 use super::cluster::read_settings;
 use super::failure::Failure;
 use super::terminal::{notify, print};
-use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::daemon::checks;
-use crate::host::{directories, service_user};
-use crate::poolers;
-use crate::store::bootstrap_edits;
 use primacy_core::Span;
+use primacy_features::pooler;
+use primacy_member::host::{directories, service_user};
+use primacy_member::settings::{Settings, Source, TTL_SECONDS};
+use primacy_store::records::bootstrap_edits;
 use std::path::Path;
 
 /// Runs the checks of a starting agent. Root runs them as the agent's user. With `strict`, every unknown key or parameter
@@ -26,7 +26,7 @@ pub(super) async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -
     }
     problems
         .extend(checks::findings(&settings, ignore_ports).await.into_iter().map(|finding| finding.message));
-    problems.extend(poolers::configured_keys(&settings).err().map(|error| format!("{error:#}")));
+    problems.extend(pooler::configured_keys(&settings).err().map(|error| format!("{error:#}")));
     for warning in checks::ignored(&settings).await.iter().filter(|warning| !warning.is_mistake) {
         if strict {
             problems.push(warning.to_string());
@@ -34,7 +34,7 @@ pub(super) async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -
             notify(&format!("warning: ignoring {warning}"));
         }
     }
-    crate::config::refuse(problems)?;
+    primacy_member::settings::refuse(problems)?;
     if settings.witness {
         return print(&format!("valid: witness {} of cluster {}", settings.name, settings.scope));
     }

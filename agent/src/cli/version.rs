@@ -4,7 +4,7 @@ use super::args::{Members, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::failure::Failure;
 use super::terminal::print_line;
-use crate::http;
+use primacy_member::http;
 
 pub(super) async fn run(args: &Members) -> Result<(), Failure> {
     print_line(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;

@@ -186,7 +186,7 @@ impl Runner {
     async fn call(&mut self, event: &'static str, role: &str) {
         let words = (self.command_for)(event).unwrap_or_default();
         let [program, arguments @ ..] = words.as_slice() else { return };
-        let mut command = Command::from(primacy_process::command(program));
+        let mut command = Command::from(primacy_os::command(program));
         command.args(arguments).args([event, role, &self.scope]).stdin(Stdio::null()).process_group(0);
         self.kill_running().await;
         match command.spawn() {

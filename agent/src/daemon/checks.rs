@@ -6,14 +6,15 @@ mod ports;
 mod postgres_files;
 
 use super::formats;
-use crate::config::live::LiveSettings;
-use crate::config::{KeyWarning, Postgres, Settings, refuse};
-use crate::host::directories;
-use crate::instance::{check_program_names, preflight, skipped_parameters, state_file};
-use crate::store::{StoreClient, managed};
-use crate::telemetry::standing;
 use anyhow::anyhow;
+use primacy_features::managed_etcd;
 use primacy_guard::kernel;
+use primacy_instance::{check_program_names, preflight, skipped_parameters, state_file};
+use primacy_member::host::directories;
+use primacy_member::log::standing;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::settings::{KeyWarning, Postgres, Settings, refuse};
+use primacy_store::StoreClient;
 
 /// What a starting agent does about a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,9 +109,9 @@ async fn run(settings: &Settings, ignore_ports: bool, is_wanted: fn(AtStart) -> 
         StoreClient::for_command(settings).map_err(|why| anyhow!("{}: {why}", settings.store.section()))
     };
     checks.run(settings.store.name(), Stops, client).await;
-    checks.run("managed etcd", Later, async { managed::check_host(settings) }).await;
+    checks.run("managed etcd", Later, async { managed_etcd::check_host(settings) }).await;
     if !ignore_ports {
-        checks.run("etcd ports", Later, async { managed::check_ports(settings) }).await;
+        checks.run("etcd ports", Later, async { managed_etcd::check_ports(settings) }).await;
         checks.run("REST port", Stops, async { ports::check_rest(settings) }).await;
     }
     if checks.run("REST TLS", Stops, async { settings.rest.server() }).await {

@@ -4,12 +4,13 @@
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
 //! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.
 
-use crate::config::Settings;
-use crate::store::directory::Directory;
-use crate::store::member_key::field;
-use crate::store::{addresses, scale, sites};
 use primacy_core::store::Key;
 use primacy_core::{ClusterFacts, Name, Node, Revision};
+use primacy_member::settings::Settings;
+use primacy_store::records::directory::Directory;
+use primacy_store::records::member_key::field;
+use primacy_store::records::{addresses, sites};
+use primacy_store::scale;
 use std::sync::Arc;
 
 /// What a node knows before it has read the store.

@@ -5,9 +5,9 @@ mod init_tests;
 #[cfg(test)]
 mod tests;
 
-use crate::control::restart;
-use crate::instance::state_file;
 use anyhow::Context as _;
+use primacy_features::restart;
+use primacy_instance::state_file;
 use primacy_postgres::format;
 use std::path::Path;
 

@@ -4,23 +4,6 @@ use super::callbacks::Callbacks;
 use super::cluster_mode;
 use super::member_key;
 use super::reload::ConfigChange;
-use crate::config::STORE;
-use crate::config::live::LiveSettings;
-use crate::host::clock::{now, tick};
-use crate::host::tasks::receive;
-use crate::instance::CloneRequest;
-use crate::peer::client::PeerClient;
-use crate::peer::inquiries::Peers;
-use crate::status::elections::Elections;
-use crate::status::poolers::Poolers;
-use crate::status::{CloneOptions, Commands, StatusHandle, Writer};
-use crate::store::Published;
-use crate::store::directory::Directory;
-use crate::store::member_key::field;
-use crate::store::sites;
-use crate::telemetry;
-use crate::telemetry::journal::Journal;
-use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
@@ -32,6 +15,23 @@ use primacy_core::successor::BACKLOG_MARGIN;
 use primacy_core::{ClusterFacts, Command, Event, Input, Node, RequestId, Time};
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
+use primacy_features::pooler::drain::Poolers;
+use primacy_instance::CloneRequest;
+use primacy_member::host::clock::{now, tick};
+use primacy_member::host::tasks::receive;
+use primacy_member::journal::Journal;
+use primacy_member::log;
+use primacy_member::log::rate_limit::LogRateLimiter;
+use primacy_member::settings::STORE;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::status::elections::Elections;
+use primacy_member::status::{CloneOptions, Commands, StatusHandle, Writer};
+use primacy_store::Published;
+use primacy_store::peer::client::PeerClient;
+use primacy_store::peer::inquiries::Peers;
+use primacy_store::records::directory::Directory;
+use primacy_store::records::member_key::field;
+use primacy_store::records::sites;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -350,7 +350,7 @@ impl ExternalIo for AgentIo {
             STORE.name_in(&event.to_string())
         };
         if !self.is_repetition(now, event) {
-            telemetry::log_event(event, &message);
+            log::log_event(event, &message);
             self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::EnteredFailsafe);
         }
         if matches!(event, Event::ClaimsLease { right: Eligibility::Listed, .. }) && !is_standby {

@@ -17,13 +17,13 @@ mod witness;
 
 pub(crate) use run::main;
 
-use crate::config::Settings;
-use crate::status::Overview;
-use crate::store::directory::Member;
-use crate::store::releases::with_features;
 use primacy_core::Time;
+use primacy_member::settings::Settings;
+use primacy_member::status::Overview;
+use primacy_store::records::directory::Member;
+use primacy_store::records::releases::with_features;
 
 /// This member's key.
 fn member_key(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
-    with_features(crate::patroni::member(snapshot, settings, now))
+    with_features(primacy_api::patroni::member(snapshot, settings, now))
 }

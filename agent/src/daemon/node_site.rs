@@ -1,11 +1,11 @@
 //! Takes the member's site from a label of its Kubernetes node, if `kubernetes.site_label` names one.
 
 use super::reload::Loaded;
-use crate::config::{Settings, Source, StoreKind};
-use crate::host::tasks::spawn_permanent;
-use crate::status::StatusHandle;
-use crate::store::node;
-use crate::telemetry::rate_limit;
+use primacy_member::host::tasks::spawn_permanent;
+use primacy_member::log::rate_limit;
+use primacy_member::settings::{Settings, Source, StoreKind};
+use primacy_member::status::StatusHandle;
+use primacy_store::node;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 

@@ -7,16 +7,17 @@
 
 use super::live_upgrade::Held;
 use super::unique_name;
-use crate::config::{STORE, Settings};
-use crate::host::machine;
-use crate::instance::state_file;
-use crate::store::backend::Backend as _;
-use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, addresses, hosts};
 use anyhow::{Context, bail};
 use primacy_core::policy::rename;
 use primacy_core::{DataDirId, MachineId, Name};
+use primacy_instance::state_file;
+use primacy_member::host::machine;
+use primacy_member::settings::{STORE, Settings};
 use primacy_postgres::{files, format};
+use primacy_store::StoreClient;
+use primacy_store::backend::Backend as _;
+use primacy_store::records::snapshot::Snapshot;
+use primacy_store::records::{addresses, hosts};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn reads_the_released_file() {
-        use primacy_base::fixtures::{release_fixture, round_trip};
+        use primacy_member::fixtures::{release_fixture, round_trip};
         let last: LastStart = round_trip(&release_fixture(&format!("data.run/{FILE_NAME}")));
         assert_eq!(last.address, "192.0.2.2:8008");
     }

@@ -8,32 +8,35 @@ use super::node_site::NodeSite;
 use super::reload::{AgentReloader, Loaded, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources, Initial};
-use crate::api::{self, Api};
-use crate::backup::Backups;
-use crate::config::live::LiveSettings;
-use crate::config::{Section, Settings, Source, StoreKind};
-use crate::control::restart::RestartScheduler;
-use crate::control::switchover::SwitchoverScheduler;
-use crate::control::{Handles, pause, stopped_demotion};
-use crate::host::clock::{BootClock, now};
-use crate::host::tasks::{self, spawn_permanent};
-use crate::host::{machine, priority, random, systemd};
-use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
-use crate::peer::client::{Credentials, PeerClient};
-use crate::pki;
-use crate::procedure::{self, rolling};
-use crate::rotation::Rotator;
-use crate::status::StatusHandle;
-use crate::status::poolers::Poolers;
-use crate::status::proxies::Proxies;
-use crate::status::warming::Warming;
-use crate::store::directory::Directory;
-use crate::store::managed::Supervision;
-use crate::store::{Membership, StoreClient, hosts};
-use crate::telemetry;
-use crate::telemetry::journal::Journal;
 use anyhow::Context;
+use primacy_api::Api;
 use primacy_core::{Incarnation, Node};
+use primacy_features::backup::Backups;
+use primacy_features::credentials::pki;
+use primacy_features::credentials::rotation::Rotator;
+use primacy_features::handles::Handles;
+use primacy_features::managed_etcd::Supervision;
+use primacy_features::pooler::drain::Poolers;
+use primacy_features::procedure::{self, rolling};
+use primacy_features::restart::RestartScheduler;
+use primacy_features::routing::proxies::Proxies;
+use primacy_features::switchover::execution::SwitchoverScheduler;
+use primacy_features::warming::state::Warming;
+use primacy_features::{pause, stopped_demotion};
+use primacy_instance::{InstanceManager, adoption, preflight, previous_cluster};
+use primacy_member::host::clock::{BootClock, now};
+use primacy_member::host::tasks::{self, spawn_permanent};
+use primacy_member::host::{machine, priority};
+use primacy_member::journal::Journal;
+use primacy_member::log;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::settings::{Section, Settings, Source, StoreKind};
+use primacy_member::status::StatusHandle;
+use primacy_os::{random, systemd};
+use primacy_store::peer::client::{Credentials, PeerClient};
+use primacy_store::records::directory::Directory;
+use primacy_store::records::hosts;
+use primacy_store::{Membership, StoreClient};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -63,7 +66,7 @@ pub(crate) async fn main(config: Option<&Path>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    if let Err(error) = telemetry::init(&file.settings.log, &file.settings.name) {
+    if let Err(error) = log::init(&file.settings.log, &file.settings.name) {
         eprintln!("primacy: could not start logging: {error}");
         return ExitCode::FAILURE;
     }
@@ -74,7 +77,7 @@ pub(crate) async fn main(config: Option<&Path>) -> ExitCode {
     if let Err(error) = &result {
         tracing::error!("{error:#}");
     }
-    telemetry::flush(FLUSH_TIMEOUT);
+    log::flush(FLUSH_TIMEOUT);
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -132,7 +135,7 @@ async fn run_member(
     let resumed = before.as_ref().map(|before| before.role());
     let member = before.map_or_else(|| member_key(&status.overview(), &settings, now()), |before| before.key);
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
-    crate::instance::credential_files::start(live.clone(), directory.clone(), run_dir.clone()).await;
+    primacy_instance::credential_files::start(live.clone(), directory.clone(), run_dir.clone()).await;
     let instance =
         InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone(), absence)
             .await?;
@@ -161,8 +164,8 @@ async fn run_member(
         backup: backup_report,
         etcd: local_etcd,
     };
-    let gate =
-        api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
+    let gate = primacy_api::start(listener, api, targets.server_tls.subscribe())
+        .context("could not start the REST API")?;
     let postgres =
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
     let agent = AgentReloader::new(source, config, dynamic, targets, status.clone());
@@ -214,7 +217,7 @@ async fn initial_config(
         previous_cluster::forget_epochs(&settings.prefix, data_dir, run_dir).await?;
     }
     startup::log_config_warnings(settings);
-    crate::store::bootstrap_edits::record(settings).await;
+    primacy_store::records::bootstrap_edits::record(settings).await;
     Ok(initial)
 }
 
@@ -254,9 +257,9 @@ fn spawn_schedulers(
     let settings = live.get();
     spawn_permanent(rolling::automatic::run(agent.clone()));
     spawn_permanent(super::checks::repeat_failed(live.clone()));
-    crate::proxy::embed(live);
-    spawn_permanent(crate::pgbouncer::run(live.clone(), status.clone(), poolers.clone()));
-    spawn_permanent(crate::control::slot_restart::run(
+    primacy_features::proxy::embed(live);
+    spawn_permanent(primacy_features::pooler::control::run(live.clone(), status.clone(), poolers.clone()));
+    spawn_permanent(primacy_features::restart::for_slots::run(
         settings.name.clone(),
         status.clone(),
         directory.clone(),
@@ -288,8 +291,18 @@ fn spawn_upkeep(
     spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
     spawn_permanent(pki::keep_renewed(live.clone(), Some(instance.postgres())));
-    spawn_permanent(crate::poolers::publish_roles(status.clone(), poolers.clone(), instance.postgres()));
-    spawn_permanent(crate::warming::start(live, status, directory, instance.postgres(), warming.clone()));
+    spawn_permanent(primacy_features::pooler::publish_roles(
+        status.clone(),
+        poolers.clone(),
+        instance.postgres(),
+    ));
+    spawn_permanent(primacy_features::warming::start(
+        live,
+        status,
+        directory,
+        instance.postgres(),
+        warming.clone(),
+    ));
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.
@@ -304,7 +317,8 @@ async fn report_older_agents(agent: Handles) {
     loop {
         tokio::time::sleep(Duration::from_secs(20)).await;
         if let Some(node) = agent.status.node()
-            && let Err(error) = crate::store::releases::require_supported(&agent.directory.get(), node.view())
+            && let Err(error) =
+                primacy_store::records::releases::require_supported(&agent.directory.get(), node.view())
         {
             tracing::error!("{error}");
         }

@@ -1,11 +1,11 @@
 //! Signal handling: `SIGTERM` and `SIGINT` shut the agent down, and `SIGHUP` reloads the configuration.
 
-use crate::host::systemd;
-use crate::peer::contact::Port;
-use crate::status::StatusHandle;
-use crate::store::directory::{Directory, Member};
 use anyhow::Context as _;
 use primacy_core::{Command, Input};
+use primacy_member::status::StatusHandle;
+use primacy_os::systemd;
+use primacy_store::peer::contact::Port;
+use primacy_store::records::directory::{Directory, Member};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};

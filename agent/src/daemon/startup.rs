@@ -4,14 +4,15 @@
 use super::live_upgrade::Held;
 use super::reload::Loaded;
 use super::{checks, rename, unique_name};
-use crate::config::{Section, Settings, Source};
-use crate::host::directories;
-use crate::instance::{self, preflight};
-use crate::status::StatusHandle;
-use crate::store::{StoreClient, dynamic_config};
 use anyhow::Context as _;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
+use primacy_instance::preflight;
+use primacy_member::host::directories;
+use primacy_member::settings::{Section, Settings, Source};
+use primacy_member::status::StatusHandle;
+use primacy_store::StoreClient;
+use primacy_store::records::dynamic_config;
 use primacy_tls::Server;
 use std::net::TcpListener;
 use std::os::unix::fs::FileTypeExt as _;
@@ -152,7 +153,7 @@ pub(super) async fn choose_dynamic_config(
                 let mut resolved = config.settings.clone();
                 resolved.postgres.data_dir = data_dir.to_owned();
                 let initial = Initial { config, dynamic: Some(section) };
-                let Err(error) = instance::check_config(&resolved, run_dir).await else {
+                let Err(error) = primacy_instance::check_config(&resolved, run_dir).await else {
                     return Some(initial);
                 };
                 fallback = fallback.or(Some(initial));

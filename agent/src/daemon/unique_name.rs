@@ -4,14 +4,14 @@
 //! one agent process, so the agent starts whenever the other one cannot be confirmed.
 
 use super::live_upgrade::Held;
-use crate::config::{Endpoint, Settings};
-use crate::host::machine;
-use crate::http;
-use crate::store::StoreClient;
-use crate::store::backend::Backend as _;
-use crate::store::snapshot::Snapshot;
 use anyhow::bail;
 use primacy_core::Name;
+use primacy_member::host::machine;
+use primacy_member::http;
+use primacy_member::settings::{Endpoint, Settings};
+use primacy_store::StoreClient;
+use primacy_store::backend::Backend as _;
+use primacy_store::records::snapshot::Snapshot;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 use tokio::time::timeout;

@@ -3,15 +3,15 @@
 use super::live_upgrade::{Held, Upgrader, socket};
 use super::signals::Signals;
 use super::startup::listen;
-use crate::api;
-use crate::config::live::LiveSettings;
-use crate::config::{Settings, Source};
-use crate::host::{directories, systemd};
-use crate::http::server;
-use crate::rotation::Rotator;
-use crate::store::managed::Supervision;
-use crate::telemetry;
 use anyhow::Context;
+use primacy_features::credentials::rotation::Rotator;
+use primacy_features::managed_etcd::Supervision;
+use primacy_member::host::directories;
+use primacy_member::http::server;
+use primacy_member::log;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::settings::{Settings, Source};
+use primacy_os::systemd;
 use primacy_tls::Server;
 use tokio::sync::watch;
 
@@ -34,7 +34,7 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
         }
     };
     let rotator = Rotator::new(LiveSettings::new(settings.clone()), source.clone(), None);
-    let router = api::witness::router(&settings, &etcd.report(), rotator);
+    let router = primacy_api::witness::router(&settings, &etcd.report(), rotator);
     let gate = server::start(listener, server::BACKLOG_MIN, router, tls.subscribe())
         .context("could not start the REST API")?;
 
@@ -68,8 +68,8 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
 fn reload(source: &Source, running: &Settings, tls: &watch::Sender<Option<Server>>) -> anyhow::Result<()> {
     let (new, _) = source.read(None).map_err(anyhow::Error::msg)?;
     tls.send_replace(new.rest.server()?);
-    telemetry::reconfigure(&new.log);
-    telemetry::standing::resolve("configuration");
+    log::reconfigure(&new.log);
+    log::standing::resolve("configuration");
     tracing::info!("reloaded the configuration");
     let is_same_member = new.witness && new.name == running.name && new.site == running.site;
     if !is_same_member || new.store != running.store || new.rest.listen != running.rest.listen {

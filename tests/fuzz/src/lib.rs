@@ -2,14 +2,15 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use primacy_base::config::backup::Backup;
-use primacy_service::backup::secrets::Secrets;
-use primacy_service::backup::target::Target;
-use primacy_service::pki::Token;
-use primacy_store::store::directory::Contents;
-use primacy_store::store::paths::{Meaning, Paths};
-use primacy_store::store::records::{decode, encode};
-use primacy_store::store::{jobs, procedure, sites};
+use primacy_features::backup::jobs;
+use primacy_features::backup::secrets::Secrets;
+use primacy_features::backup::target::Target;
+use primacy_features::credentials::pki::Token;
+use primacy_member::settings::backup::Backup;
+use primacy_store::paths::{Meaning, Paths};
+use primacy_store::records::directory::Contents;
+use primacy_store::records::node::{decode, encode};
+use primacy_store::records::{procedure, sites};
 use ring::digest::{SHA256, digest};
 
 /// Defines a program that passes each input to `$check`. Outside cargo-fuzz, the program only says how to run it.
@@ -63,7 +64,7 @@ pub fn store_record(bytes: &[u8]) {
         assert_eq!(serde_json::from_value(serde_json::json!(job)).ok(), Some(job));
     }
     assert!(sites::in_store(&contents).len() <= 1);
-    let shown = primacy_store::patroni::cluster("case", &contents, &Default::default(), None, None);
+    let shown = primacy_api::patroni::cluster("case", &contents, &Default::default(), None, None);
     assert_eq!(shown["members"].as_array().map(Vec::len), Some(contents.members.len()));
 }
 

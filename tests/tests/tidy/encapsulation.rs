@@ -1,38 +1,42 @@
 //! Boundaries that the compiler does not enforce: only the store knows etcd, and core state has one writer.
 
-use super::modules::{Crate, Target, is_excluded};
-use super::repository::{assert_none, files, parse, root};
+use super::modules::is_excluded;
+use super::repository::{assert_none, files, name, parse, read, root};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use syn::visit::{self, Visit};
 
-/// The adapter, managed etcd, and the client that selects the adapter.
-const ETCD_ADAPTER: [&str; 3] = ["store::etcd", "store::managed", "store::client"];
-
-/// The commands and checks that exist only for etcd: the v2 keyspace, `init` and `join`, `primacy etcd`, the restarts of
-/// managed etcd in `primacy rotate`, and the doctor's facts.
-const ONLY_FOR_ETCD: [&str; 6] =
-    ["store::adoption", "setup", "cli::join", "cli::etcd", "cli::rotate::hosts", "doctor::collect"];
+/// The backend, the client that selects it, and what exists only for etcd: managed etcd, the v2 keyspace, `init` and `join`,
+/// `primacy etcd`, and the doctor's facts.
+const ONLY_FOR_ETCD: [&str; 11] = [
+    "agent/etcd/",
+    "agent/store/src/backends/",
+    "agent/store/src/client.rs",
+    "agent/store/src/lib.rs",
+    "agent/store/src/adoption.rs",
+    "agent/features/src/managed_etcd/",
+    "agent/features/src/setup/",
+    "agent/api/src/doctor/collect/",
+    "agent/src/cli/etcd/",
+    "agent/src/cli/join.rs",
+    "agent/src/cli/rotate/hosts.rs",
+];
 
 #[test]
 fn only_the_adapter_names_the_types_of_etcd() {
-    let is_in = |module: &[String], parents: &[&str]| {
-        parents.iter().any(|parent| (module.join("::") + "::").starts_with(&format!("{parent}::")))
+    let names_etcd = |path: &PathBuf| {
+        let text = read(path);
+        text.contains("use primacy_etcd") || text.contains("backends::etcd::")
     };
-    let references = Crate::load_agent().references();
-    let uses = references.iter().filter_map(|it| match &it.to {
-        Target::External(name) if name == "primacy_etcd" => Some((it, is_in(&it.from, &ETCD_ADAPTER[..2]))),
-        Target::Local(to) if is_in(to, &["store::etcd"]) => {
-            Some((it, is_in(&it.from, &ETCD_ADAPTER) || is_in(&it.from, &ONLY_FOR_ETCD)))
-        }
-        _ => None,
-    });
-    let (allowed, others): (Vec<_>, Vec<_>) = uses.partition(|(_, is_allowed)| *is_allowed);
+    let sources = files("rs").into_iter().filter(|path| path.starts_with(root().join("agent")));
+    let users = sources.filter(names_etcd).map(|path| name(&path));
+    let (allowed, others): (Vec<_>, Vec<_>) =
+        users.partition(|file| ONLY_FOR_ETCD.iter().any(|place| file.starts_with(place)));
     assert!(
-        allowed.iter().any(|(it, _)| it.from[0] == "cli"),
+        allowed.iter().any(|file| file.starts_with("agent/src/cli/")),
         "`primacy etcd` does not use the adapter; update this test"
     );
-    let others = others.iter().map(|(it, _)| format!("{} uses {}", it.from.join("::"), it.item));
-    assert_none("use StoreClient and the types of store::backend instead of etcd's", others);
+    assert_none("use StoreClient and the types of its module backend instead of etcd's", others);
 }
 
 #[test]

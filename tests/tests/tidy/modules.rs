@@ -3,7 +3,7 @@
 //! Names are followed through `use` declarations to the module that defines them, so a re-export does not hide a
 //! dependency. Test code and the `#[doc(hidden)]` modules that support tests are left out.
 
-use super::repository::{parse, root};
+use super::repository::parse;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -44,18 +44,6 @@ impl Crate {
     /// Loads the crate whose root file is `root`.
     pub(super) fn load(root: &Path) -> Crate {
         Crate::from_syntax(&parse(root), root.parent().expect("a crate root is in a directory"))
-    }
-
-    /// Loads the agent's crates as one. Each imports the modules of the lower ones at its root, so their paths agree.
-    pub(super) fn load_agent() -> Crate {
-        let roots = [
-            "base/src/lib.rs",
-            "store/src/lib.rs",
-            "instance/src/lib.rs",
-            "service/src/lib.rs",
-            "src/main.rs",
-        ];
-        Crate(roots.iter().flat_map(|file| Crate::load(&root().join("agent").join(file)).0).collect())
     }
 
     pub(super) fn from_syntax(root: &syn::File, directory: &Path) -> Crate {

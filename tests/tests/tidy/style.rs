@@ -11,8 +11,8 @@ const COLUMNS: usize = 110;
 /// The code that deletes or replaces data directories, and the code that starts it.
 const NARROW: [&str; 10] = [
     "agent/postgres/src/major/",
-    "agent/service/src/backup/",
-    "agent/service/src/procedure/",
+    "agent/features/src/backup/",
+    "agent/features/src/procedure/",
     "agent/src/cli/backup/",
     "agent/src/cli/procedure",
     "agent/src/cli/standby_cluster",

@@ -71,7 +71,7 @@ impl Guard {
     fn spawn(&self, start: &Start) -> io::Result<OwnedFd> {
         let (program, arguments) = start.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let log = OpenOptions::new().create(true).append(true).open(&start.log)?;
-        let mut command = primacy_process::command(program);
+        let mut command = primacy_os::command(program);
         command.args(arguments).env_clear().envs(start.env.iter().cloned()).current_dir(&self.data_dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(oom_adjust_variables(&start.env));

@@ -34,7 +34,7 @@ impl Drop for Stage {
     fn drop(&mut self) {
         let directory = std::mem::take(&mut self.directory);
         in_use().remove(&directory);
-        primacy_process::spawn_blocking(move || fs::remove_dir_all(directory));
+        primacy_os::spawn_blocking(move || fs::remove_dir_all(directory));
     }
 }
 

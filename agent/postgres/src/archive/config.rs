@@ -8,7 +8,7 @@ use crate::util::dirs::sibling_name;
 use crate::util::files;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::fs;
 use std::path::PathBuf;
 use std::time::SystemTime;

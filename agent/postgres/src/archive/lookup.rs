@@ -92,7 +92,7 @@ impl Archive {
         let archived = directory.join(name);
         let local = spool.join(name);
         let aside = directory.join(format!("{name}.truncated"));
-        let rename = primacy_process::spawn_blocking(move || {
+        let rename = primacy_os::spawn_blocking(move || {
             let file = archived.metadata()?;
             let idle = file.modified()?.elapsed().is_ok_and(|age| age >= ABANDONED);
             if idle && file.len() < local.metadata()?.len() && starts_with(&local, &archived)? {

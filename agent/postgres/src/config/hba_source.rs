@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::settings::{DesiredConfig, Settings};
 use crate::util::files;
 use crate::util::parser::parameters_in;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;

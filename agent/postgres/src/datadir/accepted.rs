@@ -17,7 +17,7 @@ use crate::names::{
 use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
 use crate::util::{files, layout};
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -16,7 +16,7 @@ use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files::is_temporary;
 use crate::util::{files, layout};
 use crate::version::{Feature, Version};
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use serde_json::Value;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;

@@ -19,7 +19,7 @@ use crate::util::dirs::{
 use crate::util::{files, layout};
 use primacy_core::Span;
 use primacy_core::policy::quarantine::{Directory, is_expired};
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use crate::names::{MOVING_WAL, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
 use crate::util::dirs::{CancelOnDrop, copy_entry, remove_all, rename_durably};
 use crate::util::files;
 use crate::util::layout::with_suffix;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 

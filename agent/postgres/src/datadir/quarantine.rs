@@ -27,7 +27,7 @@ use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUF
 use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_durably, sibling_name};
 use crate::util::files;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, entry_names};
 use crate::util::layout::side_path;
 use crate::version::Version;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};

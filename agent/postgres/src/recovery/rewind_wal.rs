@@ -16,7 +16,7 @@ use crate::util::child_process::Program;
 use crate::util::dirs::{entry_names, remove_all, sibling_name};
 use crate::util::progress::ProgressTracker;
 use crate::util::{files, permissions};
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;

@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::dirs::{CancelOnDrop, Usage, usage_in};
 use crate::util::layout::is_mount_point;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use rustix::fs::statvfs;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

@@ -19,7 +19,7 @@ use crate::util::dirs::{entry_names, remove_all};
 use crate::util::files;
 use crate::util::quoting::literal;
 use base64::Engine as _;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use rustix::fs::statvfs;
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -64,7 +64,7 @@ impl Postgres {
         let report = serde_json::from_str(&self.sql.value("read the slots", LOCAL, deadline).await?);
         let report = report.map_err(|why| Error::io("read the slots")(why.into()))?;
         let wal = self.setup().wal_dir();
-        let volume = primacy_process::spawn_blocking(move || Ok(statvfs(&wal)?)).await;
+        let volume = primacy_os::spawn_blocking(move || Ok(statvfs(&wal)?)).await;
         let volume = volume.unwrap_or_else(|panic| Err(panic.into()));
         let volume = volume.map_err(Error::io("read the free space of pg_wal"))?;
         Ok(SlotReport { free: volume.f_bavail * volume.f_frsize, ..report })

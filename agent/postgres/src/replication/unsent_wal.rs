@@ -7,7 +7,7 @@ use crate::names::SOURCES_CONF;
 use crate::util::files;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;

@@ -6,7 +6,7 @@ use crate::lsn::{Position, segment_name, segment_suffix};
 use crate::settings::Upstream;
 use crate::util::files;
 use crate::util::quoting::literal;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::fs;
 use tokio::time::Instant;
 

@@ -62,7 +62,7 @@ async fn check_databases(
     }
     let path = settings.run_dir.join(KNOWN_DATABASES);
     if let Some(names) = row.into_iter().next().flatten().filter(|names| !files::has_content(&path, names)) {
-        primacy_process::spawn_blocking(move || {
+        primacy_os::spawn_blocking(move || {
             if let Err(error) = fs::write(&path, names) {
                 tracing::debug!(%error, "could not write {}", path.display());
             }

@@ -72,7 +72,7 @@ impl Postgres {
         for Child { process, .. } in clients {
             sockets.extend(process.client_socket(setup.port).map(|socket| (process.pid, socket)));
             if has_autogroups {
-                primacy_process::leave_one_cpu(process.pid.cast_signed());
+                primacy_os::leave_one_cpu(process.pid.cast_signed());
             }
         }
         Some(EarlyCheckpoint { request, sockets })

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::util::password::secret_matches;
 use crate::util::quoting::literal;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use tokio::time::Instant;
 
 impl Postgres {

@@ -113,7 +113,7 @@ async fn live_control(settings: &Settings, deadline: Instant) -> Result<ControlD
 async fn sync_segment(settings: &Settings, end: Position, segment: u64) -> Result<(), Error> {
     let path = settings.wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
     let failed = Error::io(format!("sync {}", path.display()));
-    let synced = primacy_process::spawn_blocking(move || match File::open(path) {
+    let synced = primacy_os::spawn_blocking(move || match File::open(path) {
         // The segment does not exist yet if `end` is a timeline switch or a redo point whose WAL has not
         // arrived.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -9,7 +9,7 @@ use crate::sql::Sessions;
 use crate::util::password::secret_matches;
 use crate::util::quoting::{identifier, literal};
 use postgres_protocol::password::scram_sha_256;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

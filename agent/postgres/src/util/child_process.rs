@@ -53,7 +53,7 @@ impl Settings {
     /// A program of PostgreSQL. Its output is parsed, so it runs in the C locale and in UTC; only `initdb` gets the
     /// user's locale.
     pub(crate) fn program(&self, name: &'static str) -> Program {
-        let mut command = Command::from(primacy_process::command(programs::path(&self.bin_dir, name)));
+        let mut command = Command::from(primacy_os::command(programs::path(&self.bin_dir, name)));
         command.env_clear().env("PATH", "/usr/bin:/bin").envs(variables(&INHERITED));
         if name == "initdb" {
             command.envs(variables(&LOCALE));
@@ -69,7 +69,7 @@ impl Settings {
     /// A shell command of the user's, run as PostgreSQL would run it: in the data directory, with the agent's
     /// environment.
     pub(crate) fn command(&self, name: &'static str, line: &str) -> Program {
-        let mut command = Command::from(primacy_process::command("sh"));
+        let mut command = Command::from(primacy_os::command("sh"));
         command.arg("-c").arg(line).current_dir(&self.data_dir).stdin(Stdio::null());
         command.process_group(0).kill_on_drop(true);
         die_with_this_thread(&mut command);
@@ -88,7 +88,7 @@ impl Program {
     pub(crate) fn hook(name: &'static str, argv: &[String]) -> Program {
         let (program, argv) =
             argv.split_first().map_or(("true", argv), |(first, rest)| (first.as_str(), rest));
-        let mut command = Command::from(primacy_process::command(program));
+        let mut command = Command::from(primacy_os::command(program));
         command.args(argv).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
         die_with_this_thread(&mut command);
         Program { name, command }

@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::util::files;
 use crate::util::layout::{is_reserved, side_path};
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};

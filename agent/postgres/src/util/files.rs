@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::names::TEMP_EXTENSION;
 use crate::util::permissions;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};

@@ -1,7 +1,7 @@
 //! Syncs whole file systems with `syncfs`, which is much faster than syncing a data directory file by file.
 
 use crate::error::Error;
-use primacy_process::spawn_blocking;
+use primacy_os::spawn_blocking;
 use rustix::fs::syncfs;
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -3,20 +3,20 @@
 mod warning;
 
 use super::progress::Steps;
-use crate::backup::accept::Accepted;
 use crate::cli::backup_args::RestoreArgs;
 use crate::cli::cluster::{read_cluster, store_client};
 use crate::cli::failure::{Code, Failure};
 use crate::cli::terminal::{confirm_loss, notify, print_line};
-use crate::config::Settings;
-use crate::procedure::command::{begin, follow, require_none, require_possible, result};
-use crate::store::directory::{Contents, Member};
-use crate::store::member_key::field;
-use crate::store::procedure::find;
-use crate::store::snapshot::Snapshot;
 use primacy_core::Epoch;
 use primacy_core::policy::procedure::{Goal, Procedure, Restore, Stage};
 use primacy_core::policy::restore::awaited_source;
+use primacy_features::backup::accept::Accepted;
+use primacy_features::procedure::command::{begin, follow, require_none, require_possible, result};
+use primacy_member::settings::Settings;
+use primacy_store::records::directory::{Contents, Member};
+use primacy_store::records::member_key::field;
+use primacy_store::records::procedure::find;
+use primacy_store::records::snapshot::Snapshot;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;

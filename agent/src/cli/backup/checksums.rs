@@ -1,13 +1,13 @@
 //! `primacy backup verify --checksums`.
 
 use super::local::Local;
-use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::record_check;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::store_client;
 use crate::cli::failure::Failure;
 use crate::cli::terminal::{notify, print_line};
-use crate::store::jobs::Queue;
+use primacy_features::backup::jobs::Queue;
+use primacy_features::backup::pgbackrest::PgBackRest;
+use primacy_features::backup::record_check;
 
 pub(super) async fn run(cluster: &Cluster) -> Result<(), Failure> {
     let local = Local::read(cluster).await?;

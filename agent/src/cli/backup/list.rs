@@ -1,19 +1,19 @@
 //! `primacy backup list`.
 
 use super::local::Local;
-use crate::backup::member::{self, NOT_SET_UP};
-use crate::backup::protocol::{Listing, NoPermit, Request};
-use crate::backup::target::time_text;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::{read_cluster, settings};
 use crate::cli::failure::Failure;
 use crate::cli::provision::Format;
 use crate::cli::terminal::{notify, print, table};
-use crate::config::{Endpoint, Settings};
-use crate::store::StoreClient;
-use crate::store::directory::Contents;
-use crate::store::snapshot::Snapshot;
+use primacy_features::backup::member::{self, NOT_SET_UP};
+use primacy_features::backup::protocol::{Listing, NoPermit, Request};
+use primacy_features::backup::target::time_text;
+use primacy_member::settings::{Endpoint, Settings};
 use primacy_postgres::Bytes;
+use primacy_store::StoreClient;
+use primacy_store::records::directory::Contents;
+use primacy_store::records::snapshot::Snapshot;
 
 /// A member that can be asked.
 struct Agent {

@@ -1,15 +1,15 @@
 //! The member on whose host a command runs pgBackRest.
 
-use crate::backup::member::NOT_SET_UP;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::{read_store, settings, source};
 use crate::cli::failure::Failure;
-use crate::config::Settings;
-use crate::config::backup::Backup;
-use crate::host::service_user::become_owner_of;
-use crate::store::directory::Contents;
-use crate::store::dynamic_config::read_copy;
-use crate::store::snapshot::Snapshot;
+use primacy_features::backup::member::NOT_SET_UP;
+use primacy_member::host::service_user::become_owner_of;
+use primacy_member::settings::Settings;
+use primacy_member::settings::backup::Backup;
+use primacy_store::records::directory::Contents;
+use primacy_store::records::dynamic_config::read_copy;
+use primacy_store::records::snapshot::Snapshot;
 
 /// This host's member.
 pub(super) struct Local {

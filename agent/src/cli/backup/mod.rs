@@ -14,16 +14,16 @@ use super::cluster::{read_cluster, settings, source, store_client};
 use super::etcd_args::Config;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
-use crate::backup::member::NOT_SET_UP;
-use crate::config::backup::Backup;
-use crate::config::{Section, Settings, patch};
-use crate::host::service_user::become_owner_of;
-use crate::http;
-use crate::setup::bootstrap_method;
-use crate::store::StoreClient;
-use crate::store::directory::Contents;
-use crate::store::jobs::Queue;
-use crate::store::snapshot::Snapshot;
+use primacy_features::backup::jobs::Queue;
+use primacy_features::backup::member::NOT_SET_UP;
+use primacy_features::setup::bootstrap_method;
+use primacy_member::host::service_user::become_owner_of;
+use primacy_member::http;
+use primacy_member::settings::backup::Backup;
+use primacy_member::settings::{Section, Settings, patch};
+use primacy_store::StoreClient;
+use primacy_store::records::directory::Contents;
+use primacy_store::records::snapshot::Snapshot;
 use progress::Steps;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -98,7 +98,8 @@ fn about_option(error: &str) -> String {
 
 /// Requests a backup through the store, so that the request outlives a failover. Returns its number.
 async fn request(store: &StoreClient, is_full: bool) -> Result<u64, Failure> {
-    let number = Queue::Backups.update(store, |record| Some(crate::backup::request(record, is_full))).await;
+    let number =
+        Queue::Backups.update(store, |record| Some(primacy_features::backup::request(record, is_full))).await;
     Ok(number.map_err(Failure::write_failed)?.unwrap_or_default())
 }
 
@@ -120,7 +121,9 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
             Some(endpoint) => http::status_for_operator(&settings.rest, &endpoint).await,
             None => None,
         };
-        let report = status.and_then(|status| crate::status::backup::Report::of(&status)).unwrap_or_default();
+        let report = status
+            .and_then(|status| primacy_features::backup::report::Report::of(&status))
+            .unwrap_or_default();
         if let Some(step) = &report.progress {
             last_progress = Instant::now();
             steps.show(&format!("{leader} is {step}"));

@@ -2,20 +2,20 @@
 
 use super::local::Local;
 use super::progress::Steps;
-use crate::backup::copy::{self, NotPossibleHere, PORT};
-use crate::backup::restore::{Restored, Site};
-use crate::backup::target::Target;
 use crate::cli::args::Cluster;
 use crate::cli::backup_args::RestoreArgs;
 use crate::cli::cluster::{read_store, settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::{Format, quoted};
 use crate::cli::terminal::{notify, print, print_line};
-use crate::config::Settings;
-use crate::host::service_user::become_owner_of;
-use crate::store::jobs::Queue;
 use anyhow::{Context as _, anyhow};
 use futures_util::future::select_all;
+use primacy_features::backup::copy::{self, NotPossibleHere, PORT};
+use primacy_features::backup::jobs::Queue;
+use primacy_features::backup::restore::{Restored, Site};
+use primacy_features::backup::target::Target;
+use primacy_member::host::service_user::become_owner_of;
+use primacy_member::settings::Settings;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -168,7 +168,7 @@ pub(super) async fn verify(cluster: &Cluster, dir: Option<&Path>) -> Result<(), 
     };
     let now = jiff::Timestamp::now().as_second();
     let record = |record: &mut _| {
-        crate::backup::record_result(record, &result, &backup.location(), now);
+        primacy_features::backup::record_result(record, &result, &backup.location(), now);
         Some(())
     };
     if let Err(error) = Queue::Verifications.update(&store_client(&local.settings)?, record).await {

@@ -1,19 +1,19 @@
 //! `primacy backup setup`.
 
 use super::{await_backup, request, section};
-use crate::backup::setup::{Wanted, prepare_wanted};
 use crate::cli::backup_args::SetupArgs;
 use crate::cli::cluster::{read_cluster, settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
-use crate::config::backup::{Backup, continues_stanza};
-use crate::config::{Section, Settings};
-use crate::host::machine::or_value;
-use crate::procedure::rolling;
-use crate::store::StoreClient;
-use crate::store::member_key::field;
 use primacy_core::policy::procedure::Restart;
+use primacy_features::backup::setup::{Wanted, prepare_wanted};
+use primacy_features::procedure::rolling;
+use primacy_member::host::machine::or_value;
+use primacy_member::settings::backup::{Backup, continues_stanza};
+use primacy_member::settings::{Section, Settings};
+use primacy_store::StoreClient;
+use primacy_store::records::member_key::field;
 use serde_json::{Value, json};
 
 /// The time limit for each restart, in seconds.

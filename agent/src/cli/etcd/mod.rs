@@ -8,9 +8,9 @@ use super::cluster::{check_member, read_store, settings};
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::Failure;
 use super::terminal::{confirm, notify, print_line};
-use crate::config::Settings;
-use crate::host::service_user;
-use crate::store::managed;
+use primacy_features::managed_etcd;
+use primacy_member::host::service_user;
+use primacy_member::settings::Settings;
 
 pub(super) async fn run(command: &EtcdCommand) -> Result<(), Failure> {
     let cluster = |config: &Config| Cluster { config: config.config.clone(), ..Cluster::default() };
@@ -28,7 +28,7 @@ pub(super) async fn run(command: &EtcdCommand) -> Result<(), Failure> {
         EtcdCommand::Leave { config, force } => leave(&read_as_owner(config)?, *force).await,
         EtcdCommand::Remove { config, member, force } => remove(&read(config)?, member, *force).await,
         EtcdCommand::Snapshot { config, file } => {
-            let bytes = managed::save_snapshot(&read(config)?, file).await?;
+            let bytes = managed_etcd::save_snapshot(&read(config)?, file).await?;
             print_line(&format!("saved {} ({})", file.display(), status::size(bytes)))
         }
         EtcdCommand::Defrag { config } => {
@@ -36,16 +36,16 @@ pub(super) async fn run(command: &EtcdCommand) -> Result<(), Failure> {
                 // A closed stdout must not end the command while it holds etcd's maintenance lock.
                 let _ = print_line(&format!("{name}: {} -> {}", status::size(before), status::size(after)));
             };
-            Ok(managed::defragment(&read(config)?, report).await?)
+            Ok(managed_etcd::defragment(&read(config)?, report).await?)
         }
         EtcdCommand::Recover { config, snapshot, hosts, accept_loss } => {
             recover::run(&read_as_owner(config)?, snapshot.as_deref(), hosts, *accept_loss).await
         }
         EtcdCommand::Stop { config } => {
             let settings = read_as_owner(config)?;
-            managed::check_restart(&settings)?;
+            managed_etcd::check_restart(&settings)?;
             match settings.store.managed {
-                Some(etcd) if managed::stop(&etcd).await? => print_line("stopped etcd"),
+                Some(etcd) if managed_etcd::stop(&etcd).await? => print_line("stopped etcd"),
                 Some(_) | None => Ok(()),
             }
         }
@@ -54,7 +54,7 @@ pub(super) async fn run(command: &EtcdCommand) -> Result<(), Failure> {
 
 async fn leave(settings: &Settings, force: bool) -> Result<(), Failure> {
     let me = &settings.name;
-    match managed::preview_removal(settings, None).await? {
+    match managed_etcd::preview_removal(settings, None).await? {
         Some(effect) => notify(&format!("{effect}.")),
         None => notify(&format!("{me} runs no etcd member now; this keeps it from joining later.")),
     }
@@ -66,16 +66,19 @@ async fn leave(settings: &Settings, force: bool) -> Result<(), Failure> {
         ));
     }
     confirm(force, &format!("Take {me} out of the etcd cluster and stop its etcd?"))?;
-    report_removal(me.as_str(), managed::leave(settings).await?)
+    report_removal(me.as_str(), managed_etcd::leave(settings).await?)
 }
 
 async fn remove(settings: &Settings, member: &str, force: bool) -> Result<(), Failure> {
     let unknown = || {
         Failure::not_done(format!("etcd has no member {member:?}; `primacy etcd status` lists the members"))
     };
-    notify(&format!("{}.", managed::preview_removal(settings, Some(member)).await?.ok_or_else(unknown)?));
+    notify(&format!(
+        "{}.",
+        managed_etcd::preview_removal(settings, Some(member)).await?.ok_or_else(unknown)?
+    ));
     confirm(force, &format!("Remove {member} from the etcd cluster?"))?;
-    report_removal(member, managed::remove(settings, member).await?.ok_or_else(unknown)?)
+    report_removal(member, managed_etcd::remove(settings, member).await?.ok_or_else(unknown)?)
 }
 
 fn report_removal(member: &str, voters: usize) -> Result<(), Failure> {

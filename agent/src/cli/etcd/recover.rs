@@ -6,12 +6,12 @@
 use crate::cli::failure::Failure;
 use crate::cli::offline::Terminal;
 use crate::cli::terminal::{confirm_loss, notify, print};
-use crate::config::{Address, Settings};
-use crate::instance::offline;
-use crate::offline::rebuild::{Plan, unknown_members};
-use crate::peer::contact::Port;
-use crate::store::managed::Recovery;
 use futures_util::future::join_all;
+use primacy_features::managed_etcd::Recovery;
+use primacy_features::offline::rebuild::{Plan, unknown_members};
+use primacy_instance::offline;
+use primacy_member::settings::{Address, Settings};
+use primacy_store::peer::contact::Port;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub(super) async fn run(
     let instance = offline::inspect(settings.clone()).await?;
     let recovery = Recovery::begin(settings)?;
     // The certificate may have expired, or may name a previous address of this host.
-    crate::pki::renew_at_start(settings).await;
+    primacy_features::credentials::pki::renew_at_start(settings).await;
     if hosts.is_empty() && recovery.has_moved() {
         return Err(Failure::not_done(
             "this host's address has changed, so the saved addresses of the others may be outdated too; name the present \

@@ -3,9 +3,9 @@
 use crate::cli::etcd_args::Format;
 use crate::cli::failure::{Code, Failure};
 use crate::cli::terminal::{print, printable, table};
-use crate::config::Settings;
-use crate::store::etcd::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
-use crate::store::managed;
+use primacy_features::managed_etcd;
+use primacy_member::settings::Settings;
+use primacy_store::backends::etcd::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const COLUMNS: [&str; 10] =
 
 pub(super) async fn run(settings: &Settings, format: Format) -> Result<(), Failure> {
     let health = etcd_health(settings).await.map_err(Failure::not_done)?;
-    let timing = settings.store.managed.as_ref().and_then(managed::running_timing);
+    let timing = settings.store.managed.as_ref().and_then(managed_etcd::running_timing);
     print(&match format {
         Format::Pretty => text(&health, timing),
         Format::Json => format!("{:#}", document(&health, timing)),
@@ -33,12 +33,14 @@ pub(super) async fn run(settings: &Settings, format: Format) -> Result<(), Failu
 }
 
 async fn check_keys(settings: &Settings, health: &EtcdHealth) -> Result<(), Failure> {
-    let ids = managed::differing_members(settings, health).await;
+    let ids = managed_etcd::differing_members(settings, health).await;
     let differing = health.members.iter().filter(|member| member.id.is_some_and(|id| ids.contains(&id)));
     let names = Vec::from_iter(differing.map(|member| printable(&member.name))).join(", ");
     match ids.is_empty() {
         true => Ok(()),
-        false => Err(Failure::not_done(format!("etcd's keys differ on {names}; {}", managed::DAMAGE_HINT))),
+        false => {
+            Err(Failure::not_done(format!("etcd's keys differ on {names}; {}", managed_etcd::DAMAGE_HINT)))
+        }
     }
 }
 

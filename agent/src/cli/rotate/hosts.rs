@@ -2,15 +2,15 @@
 
 use crate::cli::cluster::{read_cluster, store_client};
 use crate::cli::failure::Failure;
-use crate::config::{Address, Endpoint, Settings, Source};
-use crate::http;
-use crate::rotation::plan::Progress;
-use crate::rotation::protocol::{PATH, Report, Request, Step};
-use crate::store::etcd::etcd_health;
-use crate::store::snapshot::Snapshot;
-use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use primacy_features::credentials::rotation::plan::Progress;
+use primacy_features::credentials::rotation::protocol::{PATH, Report, Request, Step};
+use primacy_member::http;
+use primacy_member::settings::{Address, Endpoint, Settings, Source};
+use primacy_store::backends::etcd::etcd_health;
+use primacy_store::records::snapshot::Snapshot;
+use primacy_store::records::{addresses, hosts};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Checks the connection type and the authentication method of `pg_hba` lines. PostgreSQL does not start with
 //! a wrong one, and has no program that checks these lines without a running server.
 
-use crate::config::hba::fields;
-use crate::config::{Settings, refuse};
-use crate::instance::preflight;
+use primacy_instance::preflight;
+use primacy_member::settings::hba::fields;
+use primacy_member::settings::{Settings, refuse};
 use primacy_postgres::{Feature, Version};
 use std::net::IpAddr;
 

@@ -1,8 +1,8 @@
 //! Checks that the member's ports are free, or held by its own agent and PostgreSQL.
 
-use crate::config::Settings;
-use crate::host::directories;
 use anyhow::bail;
+use primacy_member::host::directories;
+use primacy_member::settings::Settings;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;

@@ -1,10 +1,10 @@
 //! Checks the files and directories that PostgreSQL's configuration and the clone options name outside the
 //! data directory.
 
-use crate::config::{Postgres, Settings};
-use crate::host::directories;
-use crate::instance::preflight;
 use anyhow::{Context, ensure};
+use primacy_instance::preflight;
+use primacy_member::host::directories;
+use primacy_member::settings::{Postgres, Settings};
 use primacy_postgres::{names, parameters_in};
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -2,23 +2,24 @@
 //! `init`, and those of releases 0.2.0 to 0.4.0.
 
 use super::tests::read_all;
-use crate::config::Settings;
-use crate::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
-use crate::status::elections::Election;
-use crate::status::poolers::{PoolerAnswer, PoolerReport};
-use crate::store::directory::Contents;
-use crate::store::hosts::Claim;
-use crate::store::paths::{Meaning, Paths};
-use crate::store::records::{decode, encode};
-use crate::store::{jobs, sites};
 use jiff::SignedDuration;
-use primacy_base::fixtures::{
-    init_fixture, init_path, release_0_3_fixture, release_0_4_fixture, release_fixture, round_trip,
-};
 use primacy_core::policy::procedure::{Goal, Procedure, Stage};
 use primacy_core::rebuild::LastSeen;
+use primacy_features::backup::copy::Description;
+use primacy_features::backup::jobs;
+use primacy_features::credentials::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
+use primacy_features::pooler::protocol::{PoolerAnswer, PoolerReport};
+use primacy_member::fixtures::{
+    init_fixture, init_path, release_0_3_fixture, release_0_4_fixture, release_fixture, round_trip,
+};
+use primacy_member::settings::Settings;
+use primacy_member::status::elections::Election;
 use primacy_postgres::AcceptedCopy;
-use primacy_service::backup::copy::Description;
+use primacy_store::paths::{Meaning, Paths};
+use primacy_store::records::directory::Contents;
+use primacy_store::records::hosts::Claim;
+use primacy_store::records::node::{decode, encode};
+use primacy_store::records::sites;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -1,13 +1,13 @@
 //! Reads the fixtures in `agent/fixtures/v1`, which the first release wrote.
 
 use super::*;
-use crate::store::paths::{Meaning, Paths};
-use crate::store::records::{decode, encode};
-use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
-use primacy_base::fixtures::{json, round_trip, with_version};
 use primacy_core::instance::PersistentState;
 use primacy_core::store::Key;
+use primacy_member::fixtures::{json, round_trip, with_version};
+use primacy_member::journal::reader::{Moment, moment};
+use primacy_store::paths::{Meaning, Paths};
+use primacy_store::records::node::{decode, encode};
 use serde_json::Value;
 use std::collections::HashSet;
 use std::fs;
@@ -55,7 +55,7 @@ fn records_round_trip_and_newer_versions_stop_decisions() {
 
 #[test]
 fn the_keys_shared_with_patroni_are_read_whole() {
-    let mut contents = crate::store::directory::Contents::default();
+    let mut contents = primacy_store::records::directory::Contents::default();
     contents.update_member("n1", etcd_value("members/n1").as_bytes());
     assert_eq!(serde_json::json!(contents.members["n1"]), json(&etcd_value("members/n1")));
     assert_eq!(contents.members["n1"].address().expect("an address").to_string(), "127.0.0.1:5432");
@@ -81,22 +81,22 @@ fn files_are_found_by_their_names_and_read_whole() {
         marker
     );
 
-    let (status, _commands) = crate::status::StatusHandle::new();
+    let (status, _commands) = primacy_member::status::StatusHandle::new();
     restart::RestartScheduler::load(status.clone(), &run);
     assert_eq!(*status.scheduled_restart.get(), Some(round_trip(&fixture("primary/data.run/restart.json"))));
-    let cluster = crate::store::saved_cluster_id(&run).expect("the etcd cluster");
+    let cluster = primacy_store::saved_cluster_id(&run).expect("the etcd cluster");
     assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
 
     round_trip::<primacy_postgres::Manifest>(&fixture("primary/data.aside-1798199387.json"));
-    round_trip::<crate::instance::losses::LossReport>(&fixture(
+    round_trip::<primacy_instance::losses::LossReport>(&fixture(
         "primary/data.losses/1-0000000005022EC0.json",
     ));
-    round_trip::<crate::instance::losses::LossReport>(&etcd_value("primacy/losses/"));
+    round_trip::<primacy_instance::losses::LossReport>(&etcd_value("primacy/losses/"));
 }
 
 #[test]
 fn messages_between_agents_are_unchanged() {
-    let request: crate::peer::failsafe::Request = round_trip(&fixture("failsafe/request.json"));
+    let request: primacy_store::peer::failsafe::Request = round_trip(&fixture("failsafe/request.json"));
     assert_eq!(request.accepted(), fixture("failsafe/reply.txt"));
 }
 

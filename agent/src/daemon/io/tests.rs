@@ -1,8 +1,8 @@
 use super::*;
-use crate::config::Settings;
-use crate::peer::client::Credentials;
 use primacy_core::Incarnation;
 use primacy_core::policy::reclone_space::Consent;
+use primacy_member::settings::Settings;
+use primacy_store::peer::client::Credentials;
 use std::sync::mpsc::channel;
 
 fn start() -> (AgentIo, Node) {
@@ -51,7 +51,7 @@ async fn only_the_program_announces_procedures() {
     let (io, node) = start();
     io.stepped(Time(1), &Input::Wake, &node);
     assert_eq!(io.published.borrow().member.more["procedures"], true);
-    let key = crate::patroni::member(&io.status.overview(), &io.settings.get(), Time(1));
+    let key = primacy_api::patroni::member(&io.status.overview(), &io.settings.get(), Time(1));
     assert!(!key.more.contains_key("procedures"));
 }
 

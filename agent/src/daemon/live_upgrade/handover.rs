@@ -2,11 +2,11 @@
 
 use super::children;
 use super::socket::{self, Requester};
-use crate::store::directory::Member;
 use anyhow::{Context as _, ensure};
 use primacy_core::Span;
 use primacy_core::status::ServiceRole;
 use primacy_guard::exec::{self, Executable, HeldSignals, adopt};
+use primacy_store::records::directory::Member;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;

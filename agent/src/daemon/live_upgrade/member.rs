@@ -1,16 +1,17 @@
 //! The steps of an upgrade that concern the node, its lease and the guard.
 
 use super::handover::Predecessor;
-use crate::config::STORE;
-use crate::config::live::LiveSettings;
 use crate::daemon::io::AgentIo;
 use crate::daemon::member_key;
-use crate::host::clock::{now, sleep};
-use crate::instance::GuardClient;
-use crate::status::{Overview, StatusHandle};
-use crate::store::{StoreClient, dynamic_config};
 use primacy_core::status::ServiceRole;
 use primacy_core::{Input, Node, Role, Span};
+use primacy_instance::GuardClient;
+use primacy_member::host::clock::{now, sleep};
+use primacy_member::settings::STORE;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::status::{Overview, StatusHandle};
+use primacy_store::StoreClient;
+use primacy_store::records::dynamic_config;
 use std::time::Duration;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,12 +1,14 @@
 //! The checks that the new executable makes, as a separate process, before the agent is replaced with it.
 
 use super::handover;
-use crate::config::{STORE, Settings, Source, refuse};
 use crate::daemon::checks;
-use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, dynamic_config, managed, releases};
 use anyhow::{Context as _, anyhow, bail, ensure};
+use primacy_features::managed_etcd;
 use primacy_guard::exec::Executable;
+use primacy_member::settings::{STORE, Settings, Source, refuse};
+use primacy_store::StoreClient;
+use primacy_store::records::snapshot::Snapshot;
+use primacy_store::records::{dynamic_config, releases};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -54,7 +56,7 @@ pub(crate) async fn answer(source: &Source) -> anyhow::Result<String> {
     let (settings, _) = source.read(None).map_err(anyhow::Error::msg)?;
     let findings = checks::findings(&settings, true).await.into_iter();
     refuse(findings.filter(|finding| finding.stops_agent).map(|finding| finding.message))?;
-    managed::check_host(&settings)?;
+    managed_etcd::check_host(&settings)?;
     if !settings.witness {
         let store = StoreClient::for_command(&settings)?;
         let snapshot = Snapshot::read(&store).await.with_context(|| format!("cannot read from {STORE}"))?;
@@ -70,7 +72,7 @@ pub(crate) async fn answer(source: &Source) -> anyhow::Result<String> {
 
 /// The running agent's side: has `new` check this agent's command line and configuration.
 pub(super) async fn run(new: &Executable, running: &FixedSettings) -> anyhow::Result<()> {
-    let mut command = Command::from(primacy_process::command(&new.path));
+    let mut command = Command::from(primacy_os::command(&new.path));
     command.args(["upgrade", "--preflight", "--"]).args(std::env::args_os());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(TIMEOUT, command.output())

@@ -4,8 +4,8 @@
 //! signal is used: it would kill an agent that has no handler for it, and root would have to trust a PID from
 //! a file that it does not own.
 
-use crate::config::Settings;
 use primacy_guard::socket::ShortPath;
+use primacy_member::settings::Settings;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind};

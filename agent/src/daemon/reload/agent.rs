@@ -2,16 +2,16 @@
 
 use super::job::{Changes, Job, Loaded, Trigger, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
-use crate::config::live::LiveSettings;
-use crate::config::unsupported::Prevents;
-use crate::config::{Rest, Section, Settings, Source, masking};
-use crate::host::tasks::blocking;
-use crate::peer::client::Credentials;
-use crate::status::StatusHandle;
-use crate::store::directory::Directory;
-use crate::telemetry;
 use primacy_core::Config;
-use primacy_process::spawn_blocking;
+use primacy_member::host::tasks::blocking;
+use primacy_member::log;
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::settings::unsupported::Prevents;
+use primacy_member::settings::{Rest, Section, Settings, Source, masking};
+use primacy_member::status::StatusHandle;
+use primacy_os::spawn_blocking;
+use primacy_store::peer::client::Credentials;
+use primacy_store::records::directory::Directory;
 use primacy_tls::Server;
 use serde_json::Value;
 use std::sync::Arc;
@@ -192,7 +192,7 @@ impl AgentReloader {
         let _ = self.targets.core.send(ConfigChange { config, applied });
         let _ = node_has_it.await;
         if log != running.log {
-            let _ = spawn_blocking(move || telemetry::reconfigure(&log)).await;
+            let _ = spawn_blocking(move || log::reconfigure(&log)).await;
         }
 
         let changes = self.compare(&new.settings, &new.document);

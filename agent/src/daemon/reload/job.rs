@@ -1,7 +1,7 @@
 //! The hand-over from the first stage of a reload to the second, and the message that reports both.
 
-use crate::config::{Section, Settings, Source};
-use crate::host::tasks::blocking;
+use primacy_member::host::tasks::blocking;
+use primacy_member::settings::{Section, Settings, Source};
 use serde_json::Value;
 
 /// A configuration as it was read: the member's file, combined with a dynamic configuration.

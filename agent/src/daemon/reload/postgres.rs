@@ -5,15 +5,15 @@
 //! follows a `pg_hba.conf` that another program maintains.
 
 use super::job::{Changes, Job, Loaded, Trigger, read};
-use crate::config::live::LiveSettings;
-use crate::config::{KeyWarning, STORE, Section, Settings, Source, pause};
-use crate::host::clock::{now, tick};
-use crate::instance::{desired_config, reload_postgres, skipped_by};
-use crate::status::StatusHandle;
-use crate::status::restart::PendingRestart;
-use crate::store::directory::Directory;
-use crate::store::dynamic_config::{save_copy, save_patroni_copy};
+use primacy_instance::{desired_config, reload_postgres, skipped_by};
+use primacy_member::host::clock::{now, tick};
+use primacy_member::settings::live::LiveSettings;
+use primacy_member::settings::{KeyWarning, STORE, Section, Settings, Source, pause};
+use primacy_member::status::StatusHandle;
+use primacy_member::status::restart::PendingRestart;
 use primacy_postgres::{CommitLibrary, DesiredConfig, Error, Instant, Postgres};
+use primacy_store::records::directory::Directory;
+use primacy_store::records::dynamic_config::{save_copy, save_patroni_copy};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -371,7 +371,7 @@ impl PostgresReloader {
         message.extend(self.hba_problem.iter().map(|problem| format!("; {problem}")));
         if delivery.is_ok() {
             self.status.reloads_completed.send_modify(|count| *count += 1);
-            crate::telemetry::standing::resolve("configuration");
+            primacy_member::log::standing::resolve("configuration");
             tracing::info!("{message}");
         } else {
             tracing::error!(standing = "configuration", "{message}");

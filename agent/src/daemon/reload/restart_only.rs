@@ -1,7 +1,7 @@
 //! Separates the settings that a reload applies from those that need a restart of the agent.
 
-use crate::config::{Login, Section, Settings, changed};
 use primacy_config::known::{Reload, reload_of};
+use primacy_member::settings::{Login, Section, Settings, changed};
 use serde_json::Value;
 
 /// Returns `new`, with every setting that cannot change at run time taken from `running`.
@@ -80,7 +80,7 @@ pub(super) fn restart_keys(before: &Value, after: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{document, patch};
+    use primacy_member::settings::{document, patch};
 
     /// A configuration with `change` merged into it.
     fn config(change: &str) -> (Settings, Value) {

@@ -1,11 +1,11 @@
 //! Connections to other members that the event loop can open without blocking on storage or DNS.
 
 use super::dns;
-use crate::config::{Endpoint, Rest};
-use crate::host::clock::sleep;
-use crate::http::{self, Connection};
 use futures_util::future::select_ok;
 use primacy_core::Span;
+use primacy_member::host::clock::sleep;
+use primacy_member::http::{self, Connection};
+use primacy_member::settings::{Endpoint, Rest};
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -2,14 +2,14 @@
 //!
 //! Only a refused connection shows that a program is stopped. A timeout or an unknown address shows nothing.
 
-use crate::config::{Address, Endpoint, Settings};
-use crate::http;
-use crate::status::MemberStatus;
-use crate::status::member::Identity;
-use crate::status::routing::MemberUrls;
-use crate::store::addresses::Addresses;
+use crate::records::addresses::Addresses;
 use futures_util::future::join_all;
 use primacy_core::Position;
+use primacy_member::http;
+use primacy_member::settings::{Address, Endpoint, Settings};
+use primacy_member::status::MemberStatus;
+use primacy_member::status::member::Identity;
+use primacy_member::status::routing::MemberUrls;
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::fmt;
@@ -201,7 +201,7 @@ impl fmt::Display for Contacts {
             return f.write_str("No other member is known, so none was checked.");
         }
         f.write_str("Members:")?;
-        let line = |member: &Contact| crate::host::escape::printable(&member.to_string());
+        let line = |member: &Contact| primacy_member::host::escape::printable(&member.to_string());
         self.0.iter().try_for_each(|member| write!(f, "\n  {}", line(member)))
     }
 }

@@ -1,6 +1,6 @@
 //! The addresses of other members.
 
-use crate::config::Address;
+use primacy_member::settings::Address;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;

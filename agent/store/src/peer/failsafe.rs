@@ -4,13 +4,13 @@
 //! leader can stay primary without renewing its lease.
 
 use super::client::PeerClient;
-use crate::config::Endpoint;
-use crate::host::clock::duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper::Method;
 use primacy_core::inquiry::Release;
 use primacy_core::policy::retry::FAILSAFE_OFFSETS;
 use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Span};
+use primacy_member::host::clock::duration;
+use primacy_member::settings::Endpoint;
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -102,8 +102,8 @@ async fn attempt(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Settings;
     use crate::peer::client::Credentials;
+    use primacy_member::settings::Settings;
     use std::cell::Cell;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -2,12 +2,12 @@
 
 use super::client::PeerClient;
 use super::{failsafe, leader_probe, successor};
-use crate::config::STORE;
-use crate::host::clock::now;
-use crate::store::directory::Directory;
-use crate::telemetry::rate_limit::LogRateLimiter;
+use crate::records::directory::Directory;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::{Name, Span};
+use primacy_member::host::clock::now;
+use primacy_member::log::rate_limit::LogRateLimiter;
+use primacy_member::settings::STORE;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 

@@ -5,14 +5,14 @@
 //! the host is, so a slow leader keeps its whole `ttl`. A hung server is replaced by its own agent, and a hung agent by lease expiry.
 
 use super::dns;
-use crate::host::clock::duration;
-use crate::store::directory::Member;
+use crate::records::directory::Member;
 use futures_util::StreamExt as _;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use primacy_core::Span;
 use primacy_core::inquiry::Answer;
 use primacy_core::policy::retry::{PROBE_AGENT_OFFSETS, PROBE_POSTGRES_OFFSETS};
+use primacy_member::host::clock::duration;
 use std::future::ready;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

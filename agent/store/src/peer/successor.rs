@@ -3,16 +3,16 @@
 use super::client::PeerClient;
 use super::dns;
 use super::leader_probe::postgres_responds;
-use crate::host::clock::duration;
-use crate::status::MemberStatus;
-use crate::store::directory::Member;
-use crate::store::member_key::field;
+use crate::records::directory::Member;
+use crate::records::member_key::field;
 use futures_util::future::{join, select_ok};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Method;
 use primacy_core::inquiry::{Answer, StoreAccess};
 use primacy_core::successor::Candidacy;
 use primacy_core::{Name, Span};
+use primacy_member::host::clock::duration;
+use primacy_member::status::MemberStatus;
 use tokio::time::timeout;
 
 /// The size limit for a member's status document.

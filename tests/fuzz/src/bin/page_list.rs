@@ -2,4 +2,4 @@
 
 #![cfg_attr(fuzzing, no_main)]
 
-primacy_fuzz::target!(primacy_service::fuzz_targets::page_list);
+primacy_fuzz::target!(primacy_features::fuzz_targets::page_list);

@@ -2,4 +2,4 @@
 
 #![cfg_attr(fuzzing, no_main)]
 
-primacy_fuzz::target!(primacy_proxy::fuzz::startup_packet);
+primacy_fuzz::target!(primacy_forwarder::fuzz::startup_packet);

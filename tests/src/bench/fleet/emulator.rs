@@ -17,7 +17,7 @@ use super::statistics::{Heartbeats, Waits};
 use super::traffic::{Entry, HEARTBEAT_RECORD, LEASE_RECORD, Series, Traffic};
 use crate::patroni::sample::MEMBERS;
 
-/// The agent's constants in `agent/store/src/store/etcd`, which no setting changes.
+/// The agent's constants in `agent/store/src/backends/etcd`, which no setting changes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(350);
 const PUBLISH_TIMEOUT: Duration = Duration::from_millis(400);
 const PUBLISH_RETRY_DELAY: Duration = Duration::from_millis(250);

@@ -10,7 +10,7 @@ use crate::system::drivers;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
-const ASSETS: &str = "agent/service/src/api/ui/assets";
+const ASSETS: &str = "agent/api/src/dashboard/assets";
 const MANUAL_CHECKS: &str = "tests/verify/manual";
 
 /// These versions run on the Node.js 18 of Debian 12.

@@ -1,11 +1,11 @@
 //! What the operator confirms before a copy replaces the cluster's data.
 
-use crate::backup::copy::Origin;
-use crate::store::directory::Contents;
-use crate::store::member_key::field;
-use crate::store::snapshot::Snapshot;
 use primacy_core::Name;
+use primacy_features::backup::copy::Origin;
 use primacy_postgres::{Bytes, format_lsn};
+use primacy_store::records::directory::Contents;
+use primacy_store::records::member_key::field;
+use primacy_store::records::snapshot::Snapshot;
 
 /// The warning for a restore to the copy with this `origin`, which the member `me` has.
 pub(super) fn text(me: &Name, snapshot: &Snapshot, origin: &Origin) -> String {

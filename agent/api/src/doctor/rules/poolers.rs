@@ -1,0 +1,72 @@
+//! Whether the PgBouncer of each proxy serves its clients.
+
+use super::subjects::answering;
+use crate::doctor::facts::Facts;
+use crate::doctor::outcome::Outcome;
+use primacy_features::pooler::protocol::{KeyState, Pool, SeenPooler};
+
+/// A longer wait for a server connection shows that a pool is too small.
+const WAIT_SECONDS_MAX: u64 = 2;
+
+const RENEW_KEY: &str = "run `primacy token --pooler` on a member, and its command with --update-ca on that host \
+                         (/usr/share/primacy/docs/operations/pooler.md, \"Rotation\")";
+
+/// Poolers report only to the leader. `route.proxy` finds a proxy that has stopped.
+pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {
+    let mut leaders =
+        answering(facts).filter(|(_, it)| ["primary", "standby_leader"].contains(&it.role.as_str()));
+    let Some((leader, _)) = leaders.next() else { return vec![Outcome::unknown("no leader answered")] };
+    let poolers = facts.reports.get(leader).map(|report| report.poolers.as_slice()).unwrap_or_default();
+    if poolers.is_empty() {
+        return vec![Outcome::skipped("no proxy reports a pooler")];
+    }
+    poolers.iter().map(|seen| judge(seen).about(&seen.report.name)).collect()
+}
+
+fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
+    let pools: Vec<String> = report.pools.iter().map(describe).collect();
+    let pools = if pools.is_empty() { "no client has connected".to_owned() } else { pools.join("; ") };
+    if *key == KeyState::Refused {
+        let effect = if report.is_running {
+            "it gets no changes of roles, its clients fail in a switchover, and PgBouncer cannot start again"
+        } else {
+            "PgBouncer does not start"
+        };
+        let problem = report.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
+        // Any client can send such a report.
+        return Outcome::warning(format!("the pooler's key is not valid{problem}, so {effect}"), RENEW_KEY);
+    }
+    if let Some(problem) = &report.problem {
+        let outcome = Outcome::warning(problem.clone(), "see the proxy's log on that host");
+        return outcome.critical_if(!report.is_running);
+    }
+    if *key == KeyState::Outgoing {
+        return Outcome::warning(
+            "an unfinished `primacy rotate` is about to replace the pooler's key",
+            RENEW_KEY,
+        );
+    }
+    if report.is_stopping {
+        return Outcome::skipped("the proxy is stopping");
+    }
+    if !report.is_running {
+        return Outcome::unknown("PgBouncer is starting");
+    }
+    if report.is_paused {
+        return Outcome::ok(format!("PgBouncer is paused for a planned change; {pools}"));
+    }
+    if report.pools.iter().any(|pool| pool.wait_seconds >= WAIT_SECONDS_MAX) {
+        return Outcome::warning(
+            format!("clients wait for a server connection; {pools}"),
+            "end long transactions, or raise default_pool_size in proxy.pooler.settings; the proxy's log shows failed logins",
+        );
+    }
+    Outcome::ok(pools)
+}
+
+fn describe(pool: &Pool) -> String {
+    format!(
+        "{} in {}: {} clients, {} waiting, {} of {} server connections busy",
+        pool.user, pool.database, pool.clients, pool.waiting, pool.busy_servers, pool.servers
+    )
+}

@@ -1,0 +1,122 @@
+//! The messages of `GET /pooler`, which a proxy with a pooler sends to the leader, and the leader's notes about them.
+
+use primacy_core::policy::pooler::Announcement;
+use primacy_member::host::escape::printable;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The path of the request.
+pub const PATH: &str = "/pooler";
+
+/// The parameter `pooler`, in JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolerReport {
+    /// Identifies the process. Two hosts can have the same name.
+    pub id: u64,
+    /// `HOST_NAME/LISTEN_ADDRESS`.
+    pub name: String,
+    /// Why PgBouncer serves no clients, or has outdated files.
+    pub problem: Option<String>,
+    /// The proxy can pause PgBouncer.
+    pub is_running: bool,
+    pub is_paused: bool,
+    /// The proxy has been told to stop.
+    pub is_stopping: bool,
+    pub drain_timeout_seconds: u64,
+    /// The ID of the last drain request that it has completed.
+    pub drained: u64,
+    /// The server processes whose transactions have outlasted that drain.
+    pub open: Vec<u32>,
+    /// The digest of the roles that it has.
+    pub roles: String,
+    /// The pools with the most clients.
+    pub pools: Vec<Pool>,
+}
+
+impl PoolerReport {
+    /// The most entries of a list.
+    pub const ENTRIES_MAX: usize = 8;
+}
+
+/// The connections of one role to one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pool {
+    pub database: String,
+    pub user: String,
+    /// All client connections.
+    pub clients: u64,
+    /// The clients that wait for a server connection.
+    pub waiting: u64,
+    /// The longest of these waits.
+    pub wait_seconds: u64,
+    /// All server connections.
+    pub servers: u64,
+    /// The server connections that are in a transaction.
+    pub busy_servers: u64,
+}
+
+/// The response.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PoolerAnswer {
+    pub announcement: Announcement,
+    /// Identifies the announcement. A request with `?seen=VERSION` waits for another one, or for other roles.
+    pub version: String,
+    /// Set if the pooler has other roles.
+    pub roles: Option<Roles>,
+    /// Whether an unfinished rotation of the CA replaces the key of the request.
+    pub is_key_outgoing: bool,
+    /// The names of the running poolers that use such a key, or one that is no longer valid.
+    pub outdated: Vec<String>,
+}
+
+/// The roles that can log in through a pooler. They have no `Debug`, so that they cannot be logged by accident.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roles {
+    pub digest: String,
+    /// The SCRAM verifier of each role.
+    pub verifiers: BTreeMap<String, String>,
+}
+
+impl Roles {
+    pub fn new(verifiers: BTreeMap<String, String>) -> Roles {
+        let digest =
+            primacy_member::host::secret::digest(serde_json::json!(verifiers).to_string().as_bytes());
+        Roles { digest, verifiers }
+    }
+}
+
+/// The agent's verdict on a pooler's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyState {
+    Current,
+    /// It is valid until an unfinished rotation of the CA continues.
+    Outgoing,
+    #[serde(other)]
+    Refused,
+}
+
+/// A pooler in `GET /diagnostics`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SeenPooler {
+    pub report: PoolerReport,
+    pub key: KeyState,
+}
+
+/// The most characters of a text in a report that are kept.
+pub(crate) const TEXT_CHARS_MAX: usize = 330;
+
+/// Reads a report, limits its size, and makes its texts safe for a terminal.
+pub fn parse_report(json: &str) -> Option<PoolerReport> {
+    let mut report: PoolerReport = serde_json::from_str(json).ok()?;
+    report.open.truncate(PoolerReport::ENTRIES_MAX);
+    report.pools.truncate(PoolerReport::ENTRIES_MAX);
+    let names = report.pools.iter_mut().flat_map(|pool| [&mut pool.database, &mut pool.user]);
+    for text in names.chain([&mut report.name, &mut report.roles]).chain(&mut report.problem) {
+        *text = printable(text).chars().take(TEXT_CHARS_MAX).collect();
+    }
+    Some(report)
+}

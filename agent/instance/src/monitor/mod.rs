@@ -1,0 +1,17 @@
+//! Observes the local instance: probes for the core, hang detection, and background checks.
+
+mod address;
+mod checksums;
+mod coverage;
+mod exits;
+mod health;
+mod lost_sites;
+mod observation;
+mod probe;
+mod progress;
+mod remote_apply;
+mod reserve;
+mod space;
+mod storage;
+
+pub(crate) use probe::Monitor;
