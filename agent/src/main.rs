@@ -28,21 +28,15 @@ fn main() -> ExitCode {
     let definition = cli::help::with_groups(Cli::command());
     let matches = definition.get_matches_from(cli::arguments::arguments(arguments.clone()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("primacy: could not start the async runtime: {error}");
-            return ExitCode::FAILURE;
+    let run = async {
+        match cli.command {
+            Command::Agent { .. } if host::init::is_pid_1() => host::init::supervise(&arguments).await,
+            Command::Agent { config } => daemon::main(config.as_deref()).await,
+            other => ExitCode::from(cli::run(other).await as u8),
         }
     };
-    let code = match cli.command {
-        Command::Agent { .. } if host::init::is_pid_1() => {
-            runtime.block_on(host::init::supervise(&arguments))
-        }
-        Command::Agent { config } => runtime.block_on(daemon::main(config.as_deref())),
-        other => ExitCode::from(runtime.block_on(cli::run(other)) as u8),
-    };
-    // Do not wait for blocking tasks, such as a DNS lookup or a read from hung storage.
-    runtime.shutdown_background();
-    code
+    primacy_os::runtime::block_on(run).unwrap_or_else(|error| {
+        eprintln!("primacy: could not start the async runtime: {error}");
+        ExitCode::FAILURE
+    })
 }

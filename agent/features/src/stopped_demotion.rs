@@ -10,7 +10,7 @@ use primacy_core::{Epoch, Finding, Input, Node, rebuild};
 use primacy_member::host::tasks::spawn_permanent;
 use primacy_member::settings::{Section, patch};
 use primacy_member::status::Writer;
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use primacy_store::records::dynamic_config::{Change, change};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

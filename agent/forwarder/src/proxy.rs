@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -140,19 +140,8 @@ impl Drop for Proxy {
 /// Starts a thread with an event loop of its own. A session stays on one thread, so forwarding wakes no other.
 fn start_thread(index: usize) -> io::Result<(Handle, oneshot::Sender<()>)> {
     let (keep_running, stopped) = oneshot::channel();
-    let (report, started) = std::sync::mpsc::channel();
-    // The runtime is built on its thread, because dropping it on the caller's async thread would panic.
-    std::thread::Builder::new().name(format!("proxy-{index}")).spawn(move || {
-        match Builder::new_current_thread().enable_io().enable_time().build() {
-            Ok(runtime) => {
-                let _ = report.send(Ok(runtime.handle().clone()));
-                let _ = runtime.block_on(stopped);
-                runtime.shutdown_background();
-            }
-            Err(error) => drop(report.send(Err(error))),
-        }
-    })?;
-    Ok((started.recv().map_err(io::Error::other)??, keep_running))
+    let handle = primacy_os::runtime::spawn_thread(&format!("proxy-{index}"), async || drop(stopped.await))?;
+    Ok((handle, keep_running))
 }
 
 /// Accepts the connections of one socket.

@@ -1,6 +1,6 @@
 //! The files in `agent/fixtures`, for the tests of all crates of the agent.
 
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

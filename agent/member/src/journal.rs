@@ -7,7 +7,7 @@ use crate::host::clock::tick;
 use crate::log::writer::NonBlockingWriter;
 use primacy_core::journal::CORE_VERSION;
 use primacy_core::{Event, Incarnation, Input, Node, Time};
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::Serialize;
 use serde_json::json;
 use std::cell::Cell;

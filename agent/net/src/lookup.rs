@@ -69,10 +69,7 @@ impl Sources {
         if is_temporary(error) || known(host, 0).is_empty() || is_withdrawn(host) {
             return false;
         }
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-            return false;
-        };
-        runtime.block_on(self.name_servers.confirm_absence(host))
+        primacy_os::runtime::block_on(self.name_servers.confirm_absence(host)).unwrap_or(false)
     }
 }
 

@@ -63,8 +63,9 @@ fn ask_name_servers(host: &str) {
     if !is_awaited(&name.borrow()) {
         return;
     }
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-    let Some(found) = runtime.block_on(NameServers::system().addresses(host)) else { return };
+    let Ok(Some(found)) = primacy_os::runtime::block_on(NameServers::system().addresses(host)) else {
+        return;
+    };
     name.send_modify(|name| {
         if is_awaited(name) {
             name.addresses = found.into_iter().map(|ip| (ip, 0).into()).collect();

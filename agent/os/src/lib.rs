@@ -1,4 +1,6 @@
-//! The only place in which the agent and its commands prepare other programs, and start blocking work. `agent/clippy.toml` enforces that.
+//! The agent's access to the operating system: other programs, [threads](runtime), [`/proc`](proc) and [durable files](files).
+//!
+//! Only this crate prepares other programs and starts blocking work. `agent/clippy.toml` enforces that.
 //!
 //! Operators run commands as root. The agent's user can write the data directory, the files beside it and often the configuration,
 //! and those name programs and libraries. A program therefore keeps the privileges of root only if it is a [`system_command`] or
@@ -8,11 +10,18 @@
 pub mod allocator;
 mod blocking;
 mod cpus;
+pub mod files;
+pub mod format;
 pub mod memory;
+pub mod network;
 pub mod open_files;
 mod ownership;
+pub mod page_cache;
+pub mod permissions;
 pub mod pidfd;
+pub mod proc;
 pub mod random;
+pub mod runtime;
 pub mod systemd;
 pub mod text_files;
 mod user;

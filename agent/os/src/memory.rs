@@ -1,10 +1,13 @@
 //! Reads from `/proc` how much memory the host has, and how PostgreSQL uses it. Sizes are in bytes.
 
+use crate::proc::{self, Status, inspect, into_io_error};
+use procfs::process::{MMPermissions, Process};
+use procfs::{Current as _, Meminfo};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, read_to_string};
+use std::fs::read_to_string;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The memory of a running server. Agents of different releases exchange it, so a new field needs a default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,14 +46,14 @@ pub struct HugePagePool {
 impl HugePagePool {
     /// Reads the present numbers.
     pub fn read() -> io::Result<HugePagePool> {
-        let host = read_to_string("/proc/meminfo")?;
-        let unused = field(&host, "HugePages_Free").saturating_sub(field(&host, "HugePages_Rsvd"));
+        let host = Meminfo::current().map_err(into_io_error)?;
+        let unused = host.hugepages_free.unwrap_or(0).saturating_sub(host.hugepages_rsvd.unwrap_or(0));
         Ok(HugePagePool {
-            host_bytes: field(&host, "MemTotal"),
-            page_bytes: field(&host, "Hugepagesize"),
-            taken: field(&host, "HugePages_Total").saturating_sub(unused),
+            host_bytes: host.mem_total,
+            page_bytes: host.hugepagesize.unwrap_or(0),
+            taken: host.hugepages_total.unwrap_or(0).saturating_sub(unused),
             unused,
-            surplus: field(&host, "HugePages_Surp"),
+            surplus: host.hugepages_surp.unwrap_or(0),
         })
     }
 }
@@ -58,20 +61,19 @@ impl HugePagePool {
 impl ServerMemory {
     /// Needs no SQL, because PostgreSQL reports the size of its shared memory only from version 15.
     pub fn read(postmaster: i32) -> io::Result<ServerMemory> {
-        let own = |file: &str| {
-            fs::read(format!("/proc/{postmaster}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned())
-        };
-        let status = own("status")?;
+        let status = inspect(postmaster.unsigned_abs(), Process::status)?;
         let pool = HugePagePool::read()?;
-        let is_own =
-            |status: &String| ["Pid", "PPid"].iter().any(|key| field(status, key) == postmaster as u64);
-        let tables: Vec<u64> = statuses().filter(is_own).map(|status| field(&status, "VmPTE")).collect();
+        let processes = statuses().filter(|status| status.pid == postmaster || status.ppid == postmaster);
+        let tables: Vec<u64> = processes.map(|status| status.vmpte.unwrap_or(0) << 10).collect();
+        let maps = inspect(postmaster.unsigned_abs(), Process::maps)?;
+        let shared =
+            maps.iter().filter(|map| map.perms.contains(MMPermissions::SHARED | MMPermissions::WRITE));
+        let largest = shared.map(|map| map.address.1 - map.address.0).max();
         Ok(ServerMemory {
             processes: tables.len(),
             page_table_bytes: tables.iter().sum(),
-            shared_bytes: largest_shared_mapping(&own("maps")?)
-                .ok_or_else(|| io::Error::other("it has no shared memory"))?,
-            uses_huge_pages: field(&status, "HugetlbPages") > 0,
+            shared_bytes: largest.ok_or_else(|| io::Error::other("it has no shared memory"))?,
+            uses_huge_pages: status.hugetlbpages.is_some_and(|size| size > 0),
             huge_page_bytes: pool.page_bytes,
             huge_pages_taken: pool.taken,
             huge_pages_unused: pool.unused,
@@ -94,57 +96,80 @@ impl ServerMemory {
 
 /// The host's memory, or the limit of this process's cgroup if that is lower.
 pub fn limit() -> io::Result<u64> {
-    let total = field(&read_to_string("/proc/meminfo")?, "MemTotal");
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    Ok(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups).map_or(total, |limit| limit.min(total)))
+    Ok(Room::read()?.total)
 }
 
 /// The address space of all running postmasters. It consists mostly of their buffers, whether those are filled yet or not.
 pub fn of_running_servers() -> u64 {
-    let is_postgres =
-        |status: &String| matches!(status.lines().next(), Some("Name:\tpostgres" | "Name:\tpostmaster"));
-    let sizes = statuses()
-        .filter(is_postgres)
-        .map(|it| (field(&it, "Pid"), (field(&it, "PPid"), field(&it, "VmSize"))));
-    let all: BTreeMap<_, _> = sizes.collect();
-    all.values().filter(|(parent, _)| !all.contains_key(parent)).map(|(_, size)| size).sum()
+    let servers = statuses().filter(|status| matches!(status.name.as_str(), "postgres" | "postmaster"));
+    let all: BTreeMap<i32, Status> = servers.map(|status| (status.pid, status)).collect();
+    let postmasters = all.values().filter(|status| !all.contains_key(&status.ppid));
+    postmasters.map(|status| status.vmsize.unwrap_or(0) << 10).sum()
 }
 
-/// The `status` file of each visible process.
-fn statuses() -> impl Iterator<Item = String> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
-        .filter_map(|entry| read_to_string(entry.path().join("status")).ok())
+/// The status of each visible process.
+fn statuses() -> impl Iterator<Item = Status> {
+    proc::pids().unwrap_or_default().into_iter().filter_map(proc::status)
 }
 
-/// The count or size in the line `KEY: VALUE`; 0 if there is none.
+/// The memory of this host or of this process's cgroups, whichever is less, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Room {
+    /// All memory.
+    pub total: u64,
+    /// The memory that is free or caches files.
+    pub available: u64,
+    /// The memory that holds nothing.
+    pub free: u64,
+}
+
+/// The names in a version of cgroups: the files with limits, the file with the usage, and the prefix of hierarchical statistics.
+type Names = (&'static [&'static str], &'static str, &'static str);
+
+const VERSION_1: Names = (&["memory.limit_in_bytes"], "memory.usage_in_bytes", "total_");
+const VERSION_2: Names = (&["memory.max", "memory.high"], "memory.current", "");
+
+impl Room {
+    /// Reads the present values. They are zero without `/proc`.
+    pub fn measure() -> Room {
+        Room::read().unwrap_or_default()
+    }
+
+    fn read() -> io::Result<Room> {
+        let host = Meminfo::current().map_err(into_io_error)?;
+        let room =
+            Room { total: host.mem_total, available: host.mem_available.unwrap_or(0), free: host.mem_free };
+        Ok(own_cgroup().map_or(room, |(group, names)| room.within(&group, names)))
+    }
+
+    fn within(mut self, group: &Path, (limits, usage, prefix): Names) -> Room {
+        for group in group.ancestors() {
+            let number = |name: &str| read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
+            let Some(limit) = limits.iter().filter_map(|name| number(name)).min() else { continue };
+            let free = limit.saturating_sub(number(usage).unwrap_or(limit));
+            let statistics = read_to_string(group.join("memory.stat")).unwrap_or_default();
+            let files = |list| field(&statistics, &format!("{prefix}{list}_file"));
+            self.total = self.total.min(limit);
+            self.available = self.available.min(free + files("active") + files("inactive"));
+            self.free = self.free.min(free);
+        }
+        self
+    }
+}
+
+/// With version 1, a container has its own cgroup at the mount point, which is an ancestor of the returned path.
+fn own_cgroup() -> Option<(PathBuf, Names)> {
+    let groups = proc::cgroups(std::process::id());
+    if let Some(group) = groups.iter().find(|group| group.controllers.iter().any(|name| name == "memory")) {
+        return Some((format!("/sys/fs/cgroup/memory{}", group.pathname).into(), VERSION_1));
+    }
+    let unified = groups.iter().find(|group| group.hierarchy == 0)?;
+    Some((format!("/sys/fs/cgroup{}", unified.pathname).into(), VERSION_2))
+}
+
+/// A value in `memory.stat`; 0 if there is none.
 fn field(text: &str, key: &str) -> u64 {
-    let value =
-        text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':')).unwrap_or_default().trim();
-    let (number, unit) = value.strip_suffix(" kB").map_or((value, 1), |number| (number, 1_024));
-    number.parse::<u64>().unwrap_or_default() * unit
-}
-
-fn largest_shared_mapping(maps: &str) -> Option<u64> {
-    let size = |line: &str| {
-        let (start, end) = line.split_once(" rw-s ")?.0.split_once('-')?;
-        u64::from_str_radix(end, 16).ok()?.checked_sub(u64::from_str_radix(start, 16).ok()?)
-    };
-    maps.lines().filter_map(size).max()
-}
-
-/// The lowest limit of the cgroups in `groups`, the text of `/proc/self/cgroup`, and of their ancestors.
-fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
-    let of_line = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let files: &[&str] =
-            if controllers.is_empty() { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
-        let directories = Path::new(group).ancestors().map(|group| mount.join(controllers).join(group));
-        let paths = directories.flat_map(|directory| files.iter().map(move |file| directory.join(file)));
-        paths.filter_map(|path| read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
-    };
-    groups.lines().filter_map(of_line).min()
+    text.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -152,20 +177,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_cgroup_limit_applies() {
-        let mount = tempfile::tempdir().unwrap();
-        for (file, limit) in [
-            ("a/b/memory.max", "max"),
-            ("a/memory.max", "900"),
-            ("a/c/memory.high", "700"),
-            ("memory/memory.limit_in_bytes", "500"),
+    fn the_limit_of_a_parent_cgroup_applies() {
+        let parent = std::env::temp_dir().join(format!("primacy-room-{}", std::process::id()));
+        std::fs::create_dir_all(parent.join("own")).expect("a directory");
+        for (name, text) in [
+            ("own/memory.max", "max\n"),
+            ("memory.max", "2000\n"),
+            ("memory.high", "1000\n"),
+            ("memory.current", "900\n"),
+            ("memory.stat", "file 800\ninactive_file 200\nactive_file 50\n"),
         ] {
-            let path = mount.path().join(file);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, format!("{limit}\n")).unwrap();
+            std::fs::write(parent.join(name), text).expect("a file");
         }
-        let limits = ["0::/a/b", "0::/a/c", "4:memory:/docker/1\n1:cpu:/\n0::/", "0::/"]
-            .map(|groups| cgroup_limit(mount.path(), groups));
-        assert_eq!(limits, [Some(900), Some(700), Some(500), None]);
+        let room = Room { total: 9000, available: 8000, free: 70 }.within(&parent.join("own"), VERSION_2);
+        std::fs::remove_dir_all(parent).expect("the directory");
+        assert_eq!(room, Room { total: 1000, available: 350, free: 70 });
     }
 }

@@ -3,6 +3,7 @@
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use std::os::fd::OwnedFd;
 
 /// Whether the process is known to have exited, even if its parent has not reaped it yet.
 pub fn has_exited(pid: i32) -> bool {
@@ -13,4 +14,9 @@ pub fn has_exited(pid: i32) -> bool {
         Some(Err(error)) => error == Errno::SRCH,
         None => false,
     }
+}
+
+/// A descriptor that keeps referring to this process, even if its ID is reused; `None` if it has exited.
+pub fn open(pid: u32) -> Option<OwnedFd> {
+    pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()
 }

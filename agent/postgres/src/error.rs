@@ -75,3 +75,9 @@ impl Error {
         move |why| Error::Runner { what, why }
     }
 }
+
+impl From<primacy_os::files::Error> for Error {
+    fn from(error: primacy_os::files::Error) -> Error {
+        Error::Io { what: error.what, why: error.why }
+    }
+}

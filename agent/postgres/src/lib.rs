@@ -33,7 +33,6 @@ pub mod archive;
 mod config;
 mod datadir;
 mod error;
-pub mod format;
 #[cfg(test)]
 mod fuzz;
 #[cfg(any(test, fuzzing))]
@@ -53,11 +52,6 @@ mod sql;
 mod update;
 mod util;
 mod version;
-
-/// File operations that survive a power failure.
-pub mod files {
-    pub use crate::util::files::{persist, replace, sync_parent, update, wait_for_writes, write};
-}
 
 pub use config::sockets::runs_as;
 pub use datadir::accepted::{AcceptedCopy, Upgraded};
@@ -107,7 +101,6 @@ pub use tokio::time::Instant;
 pub use util::bytes::Bytes;
 pub use util::layout;
 pub use util::parser::parameters_in;
-pub use util::permissions;
 pub use util::programs;
 pub use util::progress::{Progress, STALL_TIMEOUT};
 pub use util::quoting::{conninfo, quoted};

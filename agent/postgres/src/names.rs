@@ -55,8 +55,6 @@ pub(crate) const FETCHED_WAL: &str = "primacy-fetched";
 pub(crate) const MOVING_WAL: &str = "pg_wal.moving";
 /// In a quarantined data directory: a symbolic link that is about to replace another one.
 pub(crate) const NEW_LINK: &str = "primacy-link.new";
-/// The extension of a file that is being written and will then be renamed.
-pub(crate) const TEMP_EXTENSION: &str = "primacy-new";
 
 // In a data directory or tablespace that cannot be renamed.
 

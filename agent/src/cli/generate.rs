@@ -38,9 +38,9 @@ const HEADER: &str = "\
 ";
 
 pub(super) fn run(args: &GenerateArgs) -> Result<(), Failure> {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = primacy_os::proc::host_name();
     // Without a default route, the host name is the best guess.
-    let address = own_address().unwrap_or_else(|_| host.trim().to_owned());
+    let address = own_address().unwrap_or_else(|_| host.clone());
     let (mut document, notes) = match &args.stolon {
         Some(input) => from_stolon(input, args, &host, &address)?,
         None => (document(&query(&args.dsn)?, &host, &address, &args.etcd), String::new()),
@@ -101,7 +101,7 @@ fn from_stolon(
 }
 
 fn short_name(host: &str) -> &str {
-    host.trim().split('.').next().unwrap_or_default()
+    &host.split('.').next().unwrap_or_default()
 }
 
 /// Removes the parameters that pg_auto_failover sets according to a node's role.

@@ -10,7 +10,7 @@ use primacy_features::offline::Operator;
 use primacy_member::http;
 use primacy_member::settings::{Endpoint, Rest, Settings};
 use primacy_member::status::member::Wal;
-use primacy_postgres::format;
+use primacy_os::format;
 use primacy_store::peer::contact::Contacts;
 use primacy_store::records::addresses;
 use primacy_store::records::directory::{Contents, Member};
@@ -201,7 +201,7 @@ fn remember(settings: &Settings, snapshot: &Snapshot) {
         && !std::fs::read(&path).is_ok_and(|old| old == content)
         && path.parent().is_some_and(|dir| std::fs::create_dir_all(dir).is_ok())
     {
-        let _ = primacy_postgres::files::replace(&path, &content);
+        let _ = primacy_os::files::replace(&path, &content);
     }
 }
 

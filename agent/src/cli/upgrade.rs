@@ -9,10 +9,11 @@ use crate::daemon::live_upgrade::socket::{self, Report, Request};
 use clap::Parser as _;
 use primacy_guard::socket::ShortPath;
 use primacy_member::settings::Source;
+use primacy_os::proc;
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -93,13 +94,8 @@ fn has_agent(run_dir: &Path) -> bool {
         let lock =
             std::fs::File::from(rustix::fs::open(run_dir.join("agent.lock"), flags, Mode::empty()).ok()?);
         let pid: u32 = io::read_to_string(lock.take(16)).ok()?.trim().parse().ok()?;
-        let process = PathBuf::from(format!("/proc/{pid}"));
-        let same_user = process.metadata().ok()?.uid() == run_dir.metadata().ok()?.uid();
-        Some(
-            same_user
-                && pid != std::process::id()
-                && std::fs::read(process.join("comm")).ok()? == b"primacy\n",
-        )
+        let same_user = proc::owner(pid)? == run_dir.metadata().ok()?.uid();
+        Some(same_user && pid != std::process::id() && proc::stat(pid).ok()?.comm == "primacy")
     };
     check() == Some(true)
 }

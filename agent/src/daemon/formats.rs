@@ -8,7 +8,7 @@ mod tests;
 use anyhow::Context as _;
 use primacy_features::restart;
 use primacy_instance::state_file;
-use primacy_postgres::format;
+use primacy_os::format;
 use std::path::Path;
 
 /// Checks the files that an agent rewrites. The version of `primacy.json` covers the other files of its

@@ -13,7 +13,7 @@ use primacy_core::{DataDirId, MachineId, Name};
 use primacy_instance::state_file;
 use primacy_member::host::machine;
 use primacy_member::settings::{STORE, Settings};
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use primacy_store::StoreClient;
 use primacy_store::backend::Backend as _;
 use primacy_store::records::snapshot::Snapshot;

@@ -10,7 +10,7 @@ use primacy_core::policy::adopt::{self, running};
 use primacy_core::store::{Key, LeaseRecord, Member as MemberRecord, Record};
 use primacy_core::{Epoch, Lsn, Position};
 use primacy_member::settings::{Section, Settings};
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,5 +1,6 @@
 //! A cache for observations that need the network.
 
+use primacy_os::runtime;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -42,17 +43,13 @@ impl<T: Send + Sync + 'static> Sampler<T> {
             && !updates.borrow().has_changed()
         {
             let latest = self.latest.clone();
-            let work = move || {
-                let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-                    return;
-                };
+            let work = async move || {
                 let began = Instant::now();
-                let value = runtime.block_on(observe(previous));
+                let value = observe(previous).await;
                 latest.send_replace(Some(Arc::new(Sample { value, began, ended: Instant::now() })));
                 drop(permit);
-                runtime.shutdown_background();
             };
-            if let Err(error) = std::thread::Builder::new().name("dashboard".into()).spawn(work) {
+            if let Err(error) = runtime::spawn_thread("dashboard", work) {
                 tracing::debug!(%error, "could not start a thread for the dashboard");
             }
         }

@@ -9,7 +9,7 @@ use primacy_core::output::Reply;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::store::View;
 use primacy_core::{Input, Name};
-use primacy_postgres::format;
+use primacy_os::format;
 use primacy_store::peer::failsafe::Body;
 use serde_json::Value;
 

@@ -93,7 +93,7 @@ pub(super) struct History {
 impl Origin {
     /// The environment variable with which pgBackRest annotates a backup. Other users can read command lines.
     pub(super) fn variable(&self) -> (&'static str, String) {
-        let json = primacy_postgres::format::encode(self).expect("an origin is a JSON object");
+        let json = primacy_os::format::encode(self).expect("an origin is a JSON object");
         ("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={}", BASE64_URL_SAFE_NO_PAD.encode(json)))
     }
 }
@@ -115,7 +115,7 @@ impl BackupSet {
             bytes: entry["info"]["size"].as_u64()?,
             stored_bytes: entry["info"]["repository"]["delta"].as_u64()?,
             has_page_errors: entry["error"] == true,
-            origin: annotation.and_then(|json| primacy_postgres::format::decode(&json).ok()),
+            origin: annotation.and_then(|json| primacy_os::format::decode(&json).ok()),
             start_segment: text("/archive/start")?.to_owned(),
         })
     }

@@ -6,8 +6,10 @@ use anyhow::{Context as _, ensure};
 use primacy_member::host::account::create_all;
 use primacy_member::host::directories;
 use primacy_member::settings::Settings;
+use primacy_os::format;
+use primacy_os::proc;
 use primacy_os::text_files;
-use primacy_postgres::{Bytes, format, layout, names, quoted};
+use primacy_postgres::{Bytes, layout, names, quoted};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -185,7 +187,7 @@ fn postmaster(data: &Path) -> Option<Pid> {
 
 /// The process ID may have been reused.
 fn is_in(pid: Pid, data: &Path) -> bool {
-    fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid())).is_ok_and(|cwd| cwd == data)
+    proc::working_dir(pid.as_raw_pid().unsigned_abs()).is_some_and(|cwd| cwd == data)
 }
 
 fn stop(data: &Path) -> anyhow::Result<()> {

@@ -10,13 +10,14 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_member::settings::backup::{Backup, ConfiguredSecrets, config_path};
 use primacy_member::settings::{Settings, Source};
 use primacy_member::status::StatusHandle;
+use primacy_os::runtime;
 use primacy_os::text_files;
 use primacy_postgres::{Instant, Postgres};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 
 /// The time limit for a query.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -110,7 +111,7 @@ impl Member {
             }
         };
         let limited = async { tokio::time::timeout(TIME_LIMIT, work).await };
-        Builder::new_current_thread().enable_all().build()?.block_on(limited).context(NO_ANSWER)?
+        runtime::block_on(limited)?.context(NO_ANSWER)?
     }
 
     async fn mark(&self, name: String) -> anyhow::Result<Mark> {

@@ -6,7 +6,7 @@ use primacy_core::Span;
 use primacy_core::policy::etcd::timing::Timeouts;
 use primacy_core::policy::etcd::view::View;
 use primacy_member::settings::Address;
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 

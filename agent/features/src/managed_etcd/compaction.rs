@@ -5,7 +5,7 @@
 use primacy_core::Time;
 use primacy_core::policy::etcd::maintenance::Maintenance;
 use primacy_member::host::clock::span;
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;

@@ -20,6 +20,7 @@ use primacy_member::log::rate_limit::LogRateLimiter;
 use primacy_member::settings::Settings;
 use primacy_member::status::Shared;
 use primacy_member::status::StatusHandle;
+use primacy_os::runtime;
 use primacy_store::StoreClient;
 use primacy_store::backends::etcd::roster::Roster;
 use std::cell::{Cell, RefCell};
@@ -69,12 +70,10 @@ impl Supervision {
         };
         let Some(local) = LocalEtcd::of(settings) else { return Ok(supervision) };
         let claim = local.claim()?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = move || {
+        runtime::spawn_thread("etcd-supervisor", async move || {
             let _claim = claim;
-            runtime.block_on(supervise(&local, outputs));
-        };
-        std::thread::Builder::new().name("etcd-supervisor".to_owned()).spawn(thread)?;
+            supervise(&local, outputs).await;
+        })?;
         started.await.context("etcd's supervisor has failed")??;
         Ok(supervision)
     }

@@ -3,8 +3,8 @@
 use anyhow::{Context, bail};
 use primacy_etcd::Endpoint;
 use primacy_member::settings::{Address, ManagedEtcd, Settings};
+use primacy_os::files;
 use primacy_os::text_files::{if_exists, list};
-use primacy_postgres::files;
 use primacy_store::backends::etcd::roster::Roster;
 use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::process::geteuid;

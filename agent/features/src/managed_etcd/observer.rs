@@ -54,7 +54,7 @@ impl Answer {
     pub(super) async fn ttl(&self, prefix: &str, timeout: Duration) -> Option<Duration> {
         let key = Paths { prefix: prefix.to_owned() }.of(&Key::Lease);
         let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
-        let lease: LeaseRecord = primacy_postgres::format::decode(&read.entries.first()?.value).ok()?;
+        let lease: LeaseRecord = primacy_os::format::decode(&read.entries.first()?.value).ok()?;
         lease.released.is_none().then(|| primacy_member::host::clock::duration(lease.ttl))
     }
 

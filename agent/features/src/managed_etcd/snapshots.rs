@@ -4,7 +4,7 @@ use super::local::{LocalEtcd, create_dir, named};
 use super::observer::TIMEOUT;
 use anyhow::{Context, ensure};
 use primacy_etcd::{Admin, Instant};
-use primacy_postgres::files;
+use primacy_os::files;
 use ring::digest::{Context as Hasher, SHA256, SHA256_OUTPUT_LEN};
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -6,6 +6,7 @@ use primacy_member::host::tasks::spawn_permanent;
 use primacy_member::log::rate_limit::LogRateLimiter;
 use primacy_member::settings::live::LiveSettings;
 use primacy_member::settings::{ProxySettings, Settings};
+use primacy_os::runtime;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,14 +21,11 @@ pub fn embed(settings: &LiveSettings) {
     let settings = settings.clone();
     spawn_permanent(async move {
         let _ = settings.subscribe().wait_for(is_wanted).await;
-        let serve = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let _permanent = primacy_member::host::tasks::Permanent::here();
-                runtime.block_on(run(&settings));
-            }
-            Err(error) => tracing::error!(standing = "proxy thread", %error, "could not start the proxy"),
+        let serve = async move || {
+            let _permanent = primacy_member::host::tasks::Permanent::here();
+            run(&settings).await;
         };
-        if let Err(error) = std::thread::Builder::new().name("routing".to_owned()).spawn(serve) {
+        if let Err(error) = runtime::spawn_thread("routing", serve) {
             tracing::error!(standing = "proxy thread", %error, "could not start the proxy");
         }
     });

@@ -17,7 +17,7 @@ use primacy_member::settings::STORE;
 use primacy_member::status::restart::{RestartConditions, ScheduledRestart};
 use primacy_member::status::{Overview, StatusHandle, Writer};
 use primacy_os::spawn_blocking;
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,8 +2,8 @@
 
 use primacy_member::host::tasks::blocking;
 use primacy_member::settings::{Endpoint, Settings};
+use primacy_os::format;
 use primacy_os::text_files::{self, PRIVATE};
-use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

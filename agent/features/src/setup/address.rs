@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use primacy_member::settings::is_host;
+use primacy_os::network::{self, Route};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs as _, UdpSocket};
 
@@ -33,42 +34,22 @@ pub(super) fn check(text: &str) -> anyhow::Result<(String, IpAddr)> {
 
 /// The IPv4 address of the interface with the default route, or else the host's only one.
 pub(super) fn detect() -> anyhow::Result<IpAddr> {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let (address, reason) = choose(&read("/proc/net/route"), &read("/proc/net/fib_trie"))?;
+    let (address, reason) = choose(&network::routes(), network::local_addresses())?;
     note!("using the address {address}, {reason}; --address selects another");
     Ok(address.into())
 }
 
-struct Route<'a> {
-    interface: &'a str,
-    network: u32,
-    metric: u32,
-    mask: u32,
-}
-
-impl Route<'_> {
-    fn parse(line: &str) -> Option<Route<'_>> {
-        let [interface, network, _, _, _, _, metric, mask, ..] =
-            line.split_whitespace().collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-        let hex = |text| u32::from_str_radix(text, 16).ok().map(u32::from_be);
-        Some(Route { interface, network: hex(network)?, metric: metric.parse().ok()?, mask: hex(mask)? })
-    }
-}
-
-fn choose(routes: &str, trie: &str) -> anyhow::Result<(Ipv4Addr, String)> {
-    let routes: Vec<Route<'_>> = routes.lines().filter_map(Route::parse).collect();
-    let default = routes.iter().filter(|route| route.mask == 0).min_by_key(|route| route.metric);
+fn choose(routes: &[Route], mut all: BTreeSet<Ipv4Addr>) -> anyhow::Result<(Ipv4Addr, String)> {
+    let default = routes.iter().filter(|route| route.mask.is_unspecified()).min_by_key(|route| route.metric);
     let interface_of = |address: &Ipv4Addr| {
-        let matching =
-            routes.iter().filter(|route| route.mask != 0 && address.to_bits() & route.mask == route.network);
-        matching.max_by_key(|route| route.mask).map(|route| route.interface)
+        let matching = routes
+            .iter()
+            .filter(|route| !route.mask.is_unspecified() && address & route.mask == route.network);
+        matching.max_by_key(|route| route.mask).map(|route| &route.interface)
     };
-    let all = local_addresses(trie);
+    all.retain(|address| !address.is_loopback() && !address.is_link_local());
     // An address with a /32 prefix, as some cloud providers assign it, has no route of its own.
-    for interface in default.into_iter().flat_map(|route| [Some(route.interface), None]) {
+    for interface in default.into_iter().flat_map(|route| [Some(&route.interface), None]) {
         match all.iter().filter(|address| interface_of(address) == interface).collect::<Vec<_>>()[..] {
             [] => {}
             [only] => return Ok((*only, "which belongs to the default route".to_owned())),
@@ -87,36 +68,20 @@ fn choose(routes: &str, trie: &str) -> anyhow::Result<(Ipv4Addr, String)> {
     }
 }
 
-/// In `/proc/net/fib_trie`, the routes of an address follow the line with that address.
-fn local_addresses(trie: &str) -> BTreeSet<Ipv4Addr> {
-    let mut found = BTreeSet::new();
-    let mut leaf = None;
-    for line in trie.lines().map(str::trim) {
-        if let Some(address) = line.strip_prefix("|-- ") {
-            leaf = address.parse::<Ipv4Addr>().ok();
-        } else if line == "/32 host LOCAL" {
-            found.extend(leaf.filter(|address| !address.is_loopback() && !address.is_link_local()));
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// `routes` are the interface, the network and the prefix length.
     fn chosen(routes: &[(&str, &str, u32)], addresses: &[&str]) -> String {
-        let line = |(interface, network, length): &(&str, &str, u32)| {
-            let network = network.parse::<Ipv4Addr>().expect("a network").to_bits().to_be();
-            let mask = u32::MAX.checked_shl(32 - length).unwrap_or(0).to_be();
-            format!("{interface}\t{network:08X}\t00000000\t0001\t0\t0\t0\t{mask:08X}\t0\t0\t0\n")
+        let route = |(interface, network, length): &(&str, &str, u32)| Route {
+            interface: (*interface).to_owned(),
+            network: network.parse().expect("a network"),
+            mask: u32::MAX.checked_shl(32 - length).unwrap_or(0).into(),
+            metric: 0,
         };
-        let leaf = |address: &&str| {
-            format!("   |-- {address}\n      /32 host LOCAL\n   |-- 10.9.9.255\n  /32 link BROADCAST\n")
-        };
-        let trie: String = ["127.0.0.1"].iter().chain(addresses).map(leaf).collect();
-        choose(&routes.iter().map(line).collect::<String>(), &trie)
+        let addresses = ["127.0.0.1"].iter().chain(addresses).map(|text| text.parse().expect("an address"));
+        choose(&routes.iter().map(route).collect::<Vec<_>>(), addresses.collect())
             .map_or_else(|error| error.to_string(), |(address, _)| address.to_string())
     }
 

@@ -232,5 +232,5 @@ fn write_config(account: &Account, path: &Path, text: &str) -> anyhow::Result<()
 fn remove(path: &Path) -> anyhow::Result<()> {
     let removed = text_files::if_exists(fs::remove_file(path))
         .with_context(|| format!("could not delete {}", path.display()))?;
-    Ok(removed.map_or(Ok(()), |()| primacy_postgres::files::sync_parent(path))?)
+    Ok(removed.map_or(Ok(()), |()| primacy_os::files::sync_parent(path))?)
 }

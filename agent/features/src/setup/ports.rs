@@ -2,10 +2,9 @@
 
 use super::member::Member;
 use anyhow::bail;
-use std::fs;
+use primacy_os::{network, proc};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How long a port may stay in use. `systemctl stop postgresql` returns before Debian's clusters have stopped.
@@ -86,32 +85,16 @@ fn in_use(port: u16, option: &str, holder: Option<&Holder>) -> String {
 
 /// Only root can see the sockets of other users' processes.
 fn holder(port: u16) -> Option<Holder> {
-    const LISTEN: &str = "0A";
-    let tables =
-        ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default()).concat();
-    let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, local, _, LISTEN, _, _, _, _, _, inode, ..] if local.ends_with(&format!(":{port:04X}")) => {
-            Some(PathBuf::from(format!("socket:[{inode}]")))
-        }
-        _ => None,
-    };
-    let sockets: Vec<PathBuf> = tables.lines().filter_map(socket).collect();
-    let holds = |pid: &u32| {
-        let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files.any(|file| fs::read_link(file.path()).is_ok_and(|target| sockets.contains(&target)))
-    };
-    let pids =
-        fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     // With socket activation, systemd holds the socket too.
-    let pid = pids.filter(|pid| *pid != 1).find(holds)?;
-    let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
-    Some(Holder { pid, program: read("comm").trim().to_owned(), unit: unit(&read("cgroup")) })
+    let pid = network::listeners(port).into_iter().find(|pid| *pid != 1)?;
+    let program = proc::stat(pid).map(|stat| stat.comm).unwrap_or_default();
+    Some(Holder { pid, program, unit: proc::cgroups(pid).iter().find_map(|group| unit(&group.pathname)) })
 }
 
-/// The system service in the text of `/proc/PID/cgroup`.
-fn unit(cgroups: &str) -> Option<String> {
-    let paths = cgroups.lines().filter_map(|line| Some(line.rsplit_once("/system.slice/")?.1));
-    paths.flat_map(|path| path.split('/')).find(|name| name.ends_with(".service")).map(str::to_owned)
+/// The system service in the path of a cgroup.
+fn unit(cgroup: &str) -> Option<String> {
+    let (_, path) = cgroup.rsplit_once("/system.slice/")?;
+    path.split('/').find(|name| name.ends_with(".service")).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -130,15 +113,13 @@ mod tests {
         let advice = |cgroup| {
             in_use(5432, "--port", Some(&Holder { pid: 7, program: "p".into(), unit: unit(cgroup) }))
         };
-        let debian = advice("0::/system.slice/system-postgresql.slice/postgresql@17-main.service\n");
+        let debian = advice("/system.slice/system-postgresql.slice/postgresql@17-main.service");
         assert!(
             debian.contains("disable --now postgresql ")
                 && debian.ends_with("stop postgresql@17-main.service")
         );
-        assert!(advice("0::/system.slice/etcd.service\n").ends_with("disable --now etcd.service"));
-        for other in
-            ["0::/system.slice/ssh.service\n", "0::/user.slice/user-1.slice/user@1.service/a.scope\n"]
-        {
+        assert!(advice("/system.slice/etcd.service").ends_with("disable --now etcd.service"));
+        for other in ["/system.slice/ssh.service", "/user.slice/user-1.slice/user@1.service/a.scope"] {
             assert!(!advice(other).contains("systemctl"), "{other}");
         }
     }

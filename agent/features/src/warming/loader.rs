@@ -3,7 +3,7 @@
 use super::pages::{PageList, Segment};
 use super::policy::Budget;
 use anyhow::Context as _;
-use primacy_member::host::page_cache::Residency;
+use primacy_os::page_cache::Residency;
 use rustix::fs::{Advice, fadvise};
 use std::fs::{self, File};
 use std::io;

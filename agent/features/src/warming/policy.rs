@@ -1,6 +1,6 @@
 //! Decides when the primary lists its buffers, and how much a member loads. Nothing here does I/O or reads a clock.
 
-use primacy_member::host::page_cache::Room;
+use primacy_os::memory::Room;
 use primacy_postgres::{BufferUse, Instant};
 use std::time::Duration;
 

@@ -10,14 +10,15 @@ use hyper::Method;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Name, Role};
 use primacy_member::host::clock::now;
-use primacy_member::host::page_cache::Room;
 use primacy_member::http::{self, Connection};
 use primacy_member::settings::live::LiveSettings;
 use primacy_member::status::StatusHandle;
+use primacy_os::memory::Room;
+use primacy_os::runtime;
 use primacy_postgres::Postgres;
 use primacy_store::records::directory::Directory;
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The largest list that is accepted, in bytes.
@@ -39,15 +40,13 @@ pub async fn start(
 ) {
     let _ = live.subscribe().wait_for(|settings| settings.warming_rate.is_some()).await;
     let worker = Worker { live, status, directory, postgres, warming, sessions: Handle::current() };
-    let failed = |error| tracing::warn!(%error, "could not start warming the cache; restart the agent");
-    let run = move || match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            let _permanent = primacy_member::host::tasks::Permanent::here();
-            runtime.block_on(worker.run());
-        }
-        Err(error) => failed(error),
+    let work = async move || {
+        let _permanent = primacy_member::host::tasks::Permanent::here();
+        worker.run().await;
     };
-    std::thread::Builder::new().name("warming".to_owned()).spawn(run).map_or_else(failed, drop);
+    if let Err(error) = runtime::spawn_thread("warming", work) {
+        tracing::warn!(%error, "could not start warming the cache; restart the agent");
+    }
 }
 
 /// This member's part in warming. Any change ends the present round, so an election has the storage to itself.

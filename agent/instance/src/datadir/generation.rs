@@ -8,8 +8,8 @@ use crate::context::Context;
 use primacy_core::instance::{Failure, Instance};
 use primacy_core::{DataDirId, Input, Position, Span, Time};
 use primacy_member::host::clock::now;
+use primacy_os::{files, format};
 use primacy_postgres::names::GENERATION as FILE;
-use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 

@@ -4,8 +4,8 @@ use super::state_file;
 use crate::context::Context;
 use primacy_core::Node;
 use primacy_core::rebuild::LastSeen;
+use primacy_os::{files, format};
 use primacy_postgres::names::LAST_SEEN as FILE;
-use primacy_postgres::{files, format};
 use std::path::Path;
 
 /// Reads the file. A damaged one counts as missing: it is no reason to keep a member down.

@@ -6,7 +6,8 @@
 use primacy_core::DataDirId;
 use primacy_core::instance::PersistentState;
 use primacy_member::settings::STORE;
-use primacy_postgres::{files, format, is_unidentified_backup, layout, names};
+use primacy_os::{files, format};
+use primacy_postgres::{is_unidentified_backup, layout, names};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 

@@ -6,7 +6,7 @@
 
 use crate::context::Context;
 use primacy_core::instance::{Failure, Instance};
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

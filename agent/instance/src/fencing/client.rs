@@ -11,6 +11,7 @@ use primacy_guard::wire::{KillReason, Notification, Request, Start, Status};
 use primacy_guard::{cgroup, protocol, watchdog};
 use primacy_member::host::clock::{instant, now};
 use primacy_member::settings::WatchdogPolicy;
+use primacy_os::pidfd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, getpid, kill_process, pidfd_open, pidfd_send_signal};
 use std::cell::{Cell, RefCell};
@@ -547,11 +548,9 @@ impl GuardClient {
 
     /// Kills guards of this instance to which the agent has no connection.
     fn kill_stray_guards(&self) {
-        let Ok(entries) = std::fs::read_dir("/proc") else { return };
-        let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        for pid in pids.filter_map(Pid::from_raw) {
+        for pid in primacy_os::proc::pids().unwrap_or_default() {
             // Open the pidfd before reading the command line, so that a reused pid cannot receive the signal.
-            let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
+            let Some(process) = pidfd::open(pid) else { continue };
             if self.is_guard(pid) {
                 // This fails only if the guard has already exited.
                 let _ = pidfd_send_signal(&process, Signal::KILL);
@@ -559,12 +558,12 @@ impl GuardClient {
         }
     }
 
-    fn is_guard(&self, pid: Pid) -> bool {
-        let Ok(line) = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())) else { return false };
-        let arguments: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
+    fn is_guard(&self, pid: u32) -> bool {
+        let arguments = primacy_os::proc::arguments(pid);
         let location = self.location();
-        let run_dir = location.options.run_dir.as_os_str().as_encoded_bytes();
-        arguments.get(1) == Some(&b"guard".as_slice()) && arguments.contains(&run_dir)
+        let run_dir = location.options.run_dir.as_os_str();
+        arguments.get(1).is_some_and(|command| command == "guard")
+            && arguments.iter().any(|other| other == run_dir)
     }
 
     /// Kills the guard, and returns its pidfd.

@@ -137,7 +137,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 fn write(path: &Path) -> Option<String> {
     let written = File::options().create(true).truncate(false).write(true).open(path);
     let written = written.and_then(|file| file.write_all_at(CONTENT, 0).and_then(|()| file.sync_data()));
-    let error = written.and_then(|()| primacy_postgres::permissions::apply(path)).err()?;
+    let error = written.and_then(|()| primacy_os::permissions::apply(path)).err()?;
     tracing::debug!(%error, path = %path.display(), "test write failed");
     fault(path, &error)
 }

@@ -79,7 +79,7 @@ impl Account {
         &self,
         work: impl AsyncFnOnce() -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
-        self.run(|| tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work()))
+        self.run(|| primacy_os::runtime::block_on(work())?)
     }
 
     fn drop_privileges(&self) -> io::Result<()> {

@@ -6,6 +6,7 @@
 
 use anyhow::Context as _;
 use futures_util::future::select_all;
+use primacy_os::proc;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -85,9 +86,8 @@ async fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
 
 /// Whether a guard runs in this PID namespace. It fences PostgreSQL unless the next agent resumes the lease in time.
 fn has_guard() -> bool {
-    let is_guard = |line: Vec<u8>| line.split(|byte| *byte == 0).nth(1) == Some(b"guard");
-    let mut processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.any(|process| std::fs::read(process.path().join("cmdline")).is_ok_and(is_guard))
+    let is_guard = |pid: u32| proc::arguments(pid).get(1).is_some_and(|command| command == "guard");
+    proc::pids().unwrap_or_default().into_iter().any(is_guard)
 }
 
 /// Reaps every child that has exited, and returns the status of `agent` if it is among them.

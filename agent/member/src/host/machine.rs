@@ -2,12 +2,12 @@
 
 use anyhow::Context;
 use primacy_core::MachineId;
+use primacy_os::proc;
 use std::fmt::Write as _;
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PID_NAMESPACE: &str = "/proc/self/ns/pid";
 
 /// An ID for the combination of kernel boot, PID namespace and run directory. An agent can see every process
@@ -16,8 +16,7 @@ const PID_NAMESPACE: &str = "/proc/self/ns/pid";
 /// # Errors
 /// If one of the three cannot be read.
 pub fn id(run_dir: &Path) -> anyhow::Result<MachineId> {
-    let boot = std::fs::read_to_string(BOOT_ID).context(BOOT_ID)?;
-    let mut all = boot.trim().to_owned();
+    let mut all = proc::boot_id().context("/proc/sys/kernel/random/boot_id")?;
     for path in [Path::new(PID_NAMESPACE), run_dir] {
         let metadata = std::fs::metadata(path).with_context(|| path.display().to_string())?;
         write!(all, " {} {}", metadata.dev(), metadata.ino())?;
@@ -29,9 +28,9 @@ pub fn id(run_dir: &Path) -> anyhow::Result<MachineId> {
 /// `host:port`, with or without a scheme. A remote endpoint may be on the primary's host and fail together
 /// with it, and switching to another endpoint would then delay the failover.
 pub fn sort_local_first(endpoints: &mut [String]) -> bool {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    endpoints.sort_by_key(|endpoint| !is_local(endpoint, name.trim()));
-    endpoints.first().is_some_and(|endpoint| is_local(endpoint, name.trim()))
+    let name = proc::host_name();
+    endpoints.sort_by_key(|endpoint| !is_local(endpoint, &name));
+    endpoints.first().is_some_and(|endpoint| is_local(endpoint, &name))
 }
 
 fn is_local(endpoint: &str, name: &str) -> bool {

@@ -1,8 +1,9 @@
 //! Finds the programs of one major version of PostgreSQL, so that an upgrade needs no change of `postgresql.bin_dir`.
 
+use primacy_os::format;
 use primacy_os::text_files;
 use primacy_postgres::names::PROGRAMS;
-use primacy_postgres::{Version, format, programs};
+use primacy_postgres::{Version, programs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,6 @@ pub mod escape;
 pub mod init;
 pub mod machine;
 pub mod majors;
-pub mod page_cache;
 pub mod priority;
 pub mod program_names;
 pub mod secret;

@@ -1,6 +1,7 @@
 //! The scheduling priority of this process, and whether it protects the process from PostgreSQL's load.
 
 pub use primacy_guard::priority::{URGENT_NICE, favour_thread};
+use primacy_os::proc;
 use rustix::process::{Pid, getpriority_process, setsid};
 use std::fs::{File, read_to_string};
 use std::path::Path;
@@ -13,8 +14,7 @@ pub fn nice(pid: i32) -> Option<i32> {
 /// Whether the kernel divides the CPU among sessions, whatever their nice values. Each PostgreSQL backend starts a session of its own.
 /// A CPU cgroup turns this off for its members.
 pub fn has_autogroups() -> bool {
-    read_to_string("/proc/sys/kernel/sched_autogroup_enabled").is_ok_and(|text| text.trim() == "1")
-        && !is_in_cpu_cgroup()
+    proc::sysctl("kernel.sched_autogroup_enabled") == Some(1) && !is_in_cpu_cgroup()
 }
 
 /// Starts a new session if this process would otherwise share one session's CPU time with the program that started it, and with
@@ -38,14 +38,11 @@ fn throttled_periods_of(group: &Path) -> Option<u64> {
 }
 
 fn is_in_cpu_cgroup() -> bool {
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let version_1 = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|name| name == "cpu").then_some(path)
-    });
+    let groups = proc::cgroups(std::process::id());
+    let version_1 = groups.iter().find(|group| group.controllers.iter().any(|name| name == "cpu"));
     // A container sees its own cgroup as `/`. Only the real root has `release_agent`, and only the real root lacks `cpu.weight`.
     match version_1 {
-        Some(path) => path != "/" || !Path::new("/sys/fs/cgroup/cpu/release_agent").exists(),
+        Some(group) => group.pathname != "/" || !Path::new("/sys/fs/cgroup/cpu/release_agent").exists(),
         None => primacy_guard::cgroup::own()
             .is_ok_and(|own| own.ancestors().any(|group| group.join("cpu.weight").exists())),
     }

@@ -132,9 +132,15 @@ fn serve(
     stage: watch::Receiver<Stage>,
     busy: &watch::Sender<()>,
 ) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = listener.try_clone()?;
-    runtime.block_on(accept(listener, router.clone(), tls.clone(), connections_max, stage, busy))
+    primacy_os::runtime::block_on(accept(
+        listener,
+        router.clone(),
+        tls.clone(),
+        connections_max,
+        stage,
+        busy,
+    ))?
 }
 
 async fn accept(

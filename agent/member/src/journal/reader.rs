@@ -6,7 +6,7 @@
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::journal::{CORE_VERSION, Entry, Header};
 use primacy_core::{Node, Output, Span, Time};
-use primacy_postgres::format;
+use primacy_os::format;
 use serde_json::Value;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -2,7 +2,7 @@
 //! because the agent cannot write its configuration file.
 
 use super::raw;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -4,8 +4,8 @@
 //! the three files are outside the data directory. Each step leaves a valid configuration and can be repeated.
 
 use crate::error::Error;
-use crate::names::TEMP_EXTENSION;
 use crate::util::files;
+use primacy_os::files::TEMP_EXTENSION;
 use rustix::fs::{Access, access};
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -7,9 +7,10 @@ use crate::handle::Postgres;
 use crate::lsn::{format_lsn, parse_lsn};
 use crate::names::ARCHIVE_SLOT;
 use crate::server::config::sources::Sources;
-use crate::util::{files, permissions};
+use crate::util::files;
+use primacy_os::permissions;
+use primacy_os::proc;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -120,9 +121,7 @@ impl Archive {
         };
         // The process ID may have been reused, so open a pidfd first and then check the process title.
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return };
-        if fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
-            .is_ok_and(|title| title.starts_with(b"postgres: "))
-        {
+        if proc::title(pid.as_raw_pid().unsigned_abs()).starts_with("postgres: ") {
             pidfd_send_signal(&handle, Signal::USR1).unwrap_or_default();
         }
     }

@@ -5,7 +5,8 @@
 
 use crate::config::Hba;
 use crate::config::hba::{FileStamp, Settled};
-use crate::config::hba_file::{self as file, Line, Rules};
+use crate::config::hba_file as file;
+use crate::config::hba_file::{Line, Rules};
 use crate::error::Error;
 use crate::settings::{DesiredConfig, Settings};
 use crate::util::files;

@@ -7,7 +7,6 @@ use crate::datadir::timelines::write_ancestors;
 use crate::datadir::transit::move_in;
 use crate::datadir::wal_dir::move_contents;
 use crate::error::Error;
-use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{
@@ -17,6 +16,7 @@ use crate::names::{
 use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
 use crate::util::{files, layout};
+use primacy_os::format;
 use primacy_os::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

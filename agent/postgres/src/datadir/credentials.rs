@@ -3,12 +3,12 @@
 
 use crate::datadir::host_files::HostFiles;
 use crate::error::Error;
-use crate::format;
 use crate::names::CREDENTIALS;
 use crate::settings::Settings;
 use crate::util::dirs::remove_entry;
 use crate::util::files;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};

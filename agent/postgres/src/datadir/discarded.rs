@@ -7,7 +7,6 @@ use crate::datadir::evacuate::copy_data_dir;
 use crate::datadir::manifest::{Manifest, QuarantineInfo, Uptime, manifest_path};
 use crate::datadir::retention::RetentionPolicy;
 use crate::error::Error;
-use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::{Position, segment_name};
 use crate::names::LOSSES_SUFFIX;
@@ -19,6 +18,7 @@ use crate::util::dirs::{
 use crate::util::{files, layout};
 use primacy_core::Span;
 use primacy_core::policy::quarantine::{Directory, is_expired};
+use primacy_os::format;
 use primacy_os::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use std::io;

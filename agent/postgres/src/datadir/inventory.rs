@@ -10,13 +10,14 @@ use crate::datadir::manifest::QuarantineInfo;
 use crate::datadir::quarantine::Quarantine;
 use crate::datadir::transit::is_vacant;
 use crate::error::Error;
-use crate::format;
 use crate::handle::Postgres;
 use crate::names::{HOST_SUFFIX, INVENTORY, REWIND_MARKER_SUFFIX};
 use crate::settings::Settings;
 use crate::util::dirs::entry_names;
 use crate::util::files;
 use crate::util::layout::{is_mount_point, is_reserved, side_path};
+use primacy_os::format;
+use primacy_os::proc;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
@@ -190,7 +191,11 @@ impl Quarantine<'_> {
         let dir = &self.settings.data_dir;
         let mut dirs: Vec<PathBuf> = self.scan()?.dirs.into_iter().map(|it| it.path).collect();
         let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        dirs.extend(list(&dir.with_file_name("")).chain(list(Path::new("/proc")).map(|it| it.join("cwd"))));
+        dirs.extend(list(&dir.with_file_name("")));
+        // The link also leads to a directory in another mount namespace.
+        dirs.extend(
+            proc::pids().unwrap_or_default().iter().map(|pid| PathBuf::from(format!("/proc/{pid}/cwd"))),
+        );
         let linked = dirs.iter().flat_map(|dir| links(dir).unwrap_or_default());
         Ok(linked.map(|(_, location)| location).collect())
     }

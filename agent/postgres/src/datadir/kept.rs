@@ -6,10 +6,11 @@
 
 use crate::datadir::host_files::{HostFiles, in_wal_dir, is_standard_dir};
 use crate::error::Error;
-use crate::names::{KEPT, TEMP_EXTENSION};
+use crate::names::KEPT;
 use crate::util::dirs::{copy_entry, create_directory, entry_names, remove_entry, rename_durably};
 use crate::util::files;
 use crate::util::layout::with_suffix;
+use primacy_os::files::TEMP_EXTENSION;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,9 +1,10 @@
 //! The manifest that describes a quarantined data directory.
 
 use crate::datadir::loss::Loss;
-use crate::format;
 use crate::lsn::Position;
 use crate::util::files;
+use primacy_os::format;
+use primacy_os::proc;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -63,7 +64,7 @@ pub struct Uptime {
 impl Uptime {
     /// The current time; `None` if the boot ID is unavailable.
     pub(super) fn now() -> Option<Uptime> {
-        let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned();
+        let id = proc::boot_id().ok()?;
         let seconds = u64::try_from(clock_gettime(ClockId::Boottime).tv_sec).unwrap_or(0);
         (!id.is_empty()).then_some(Uptime { id, seconds })
     }

@@ -7,12 +7,12 @@
 
 use crate::error::Error;
 use crate::util::programs::is_named;
-use rustix::process::{Pid, PidfdFlags, Signal, geteuid, pidfd_open, pidfd_send_signal};
+use primacy_os::pidfd;
+use primacy_os::proc;
+use rustix::process::{Signal, geteuid, pidfd_send_signal};
 use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -45,19 +45,16 @@ pub(crate) async fn kill_restore_programs(data_dir: &Path, deadline: Instant) ->
 
 /// The running processes of a restore into this data directory.
 pub(crate) fn restore_programs(data_dir: &Path) -> Vec<u32> {
-    let found = processes(data_dir, is_restoring).unwrap_or_default();
-    found.into_iter().map(|pid| pid.as_raw_pid().unsigned_abs()).collect()
+    processes(data_dir, is_restoring).unwrap_or_default()
 }
 
-fn is_restoring(pid: Pid, data_dir: &Path) -> bool {
-    let wanted = format!("{RESTORE_VARIABLE}={}", data_dir.to_string_lossy());
-    let environment = fs::read(proc_path(pid, "environ")).unwrap_or_default();
-    environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
+fn is_restoring(pid: u32, data_dir: &Path) -> bool {
+    proc::variable(pid, RESTORE_VARIABLE).is_some_and(|value| value == *data_dir.to_string_lossy())
 }
 
 async fn kill_matching(
     data_dir: &Path,
-    matches: fn(Pid, &Path) -> bool,
+    matches: fn(u32, &Path) -> bool,
     deadline: Instant,
 ) -> Result<(), Error> {
     loop {
@@ -67,10 +64,10 @@ async fn kill_matching(
         }
         for pid in left {
             // A pidfd keeps referring to the same process, even if its ID is reused.
-            let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
+            let Some(handle) = pidfd::open(pid) else { continue };
             if matches(pid, data_dir) {
                 tracing::warn!(
-                    pid = pid.as_raw_pid(),
+                    pid,
                     data_dir = %data_dir.display(),
                     "killing an orphaned process of an interrupted operation"
                 );
@@ -86,28 +83,25 @@ async fn kill_matching(
 }
 
 /// The processes that match. Fails if `/proc` cannot be read, because that does not prove that none is left.
-fn processes(data_dir: &Path, matches: fn(Pid, &Path) -> bool) -> Result<Vec<Pid>, Error> {
+fn processes(data_dir: &Path, matches: fn(u32, &Path) -> bool) -> Result<Vec<u32>, Error> {
     let failed = || Error::io("scan /proc for orphaned processes");
-    let entries = fs::read_dir("/proc").and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(failed())?;
-    let numbers = entries.into_iter().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let found = numbers.filter_map(Pid::from_raw).filter(|pid| matches(*pid, data_dir)).collect();
-    // The scan treats a process with an unreadable command line as exited. Read this process's own, to verify
-    // that command lines can be read at all.
-    fs::read("/proc/self/cmdline").map(|_| found).map_err(failed())
+    let mut pids = proc::pids().map_err(failed())?;
+    pids.retain(|pid| matches(*pid, data_dir));
+    // The scan takes a process that cannot be read for one that has exited. This verifies that any can be read.
+    proc::stat(std::process::id()).map_err(failed())?;
+    Ok(pids)
 }
 
 /// Whether the process is creating this data directory. A zombie has no command line, and does not match.
-fn is_creating(pid: Pid, data_dir: &Path) -> bool {
+fn is_creating(pid: u32, data_dir: &Path) -> bool {
     let is_working_dir = || {
         let data_dir = fs::canonicalize(data_dir);
-        data_dir.is_ok_and(|data_dir| {
-            fs::read_link(proc_path(pid, "cwd")).is_ok_and(|cwd| cwd.starts_with(data_dir))
-        })
+        data_dir.is_ok_and(|data_dir| proc::working_dir(pid).is_some_and(|cwd| cwd.starts_with(data_dir)))
     };
     own_program(pid, &CREATORS).is_some() && (has_argument(pid, data_dir.as_os_str()) || is_working_dir())
 }
 
-fn is_rewinding(pid: Pid, data_dir: &Path) -> bool {
+fn is_rewinding(pid: u32, data_dir: &Path) -> bool {
     let Some(program) = own_program(pid, &REWIND_TOOLS) else { return false };
     has_argument(pid, data_dir.as_os_str())
         && (program != "postgres" || has_argument(pid, OsStr::new("--single")))
@@ -115,18 +109,12 @@ fn is_rewinding(pid: Pid, data_dir: &Path) -> bool {
 
 /// The entry of `programs` that the process is executing; `None` if there is none or another user owns the
 /// process.
-fn own_program(pid: Pid, programs: &[&'static str]) -> Option<&'static str> {
-    let owner = fs::metadata(proc_path(pid, "")).ok()?.uid();
-    let path = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
-    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+fn own_program(pid: u32, programs: &[&'static str]) -> Option<&'static str> {
+    let owner = proc::owner(pid)?;
+    let name = proc::program_name(pid)?;
     programs.iter().find(|program| owner == geteuid().as_raw() && is_named(&name, program)).copied()
 }
 
-fn has_argument(pid: Pid, argument: &OsStr) -> bool {
-    let arguments = fs::read(proc_path(pid, "cmdline")).unwrap_or_default();
-    arguments.split(|byte| *byte == 0).any(|other| other == argument.as_bytes())
-}
-
-fn proc_path(pid: Pid, what: &str) -> PathBuf {
-    PathBuf::from(format!("/proc/{}/{what}", pid.as_raw_pid()))
+fn has_argument(pid: u32, argument: &OsStr) -> bool {
+    proc::arguments(pid).iter().any(|other| other == argument)
 }

@@ -21,12 +21,12 @@ use crate::datadir::manifest::{
 use crate::datadir::transit::{is_vacant, move_in, move_out};
 use crate::datadir::wal_dir::move_contents;
 use crate::error::Error;
-use crate::format;
 use crate::handle::Postgres;
 use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUFFIX};
 use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_durably, sibling_name};
 use crate::util::files;
+use primacy_os::format;
 use primacy_os::spawn_blocking;
 use std::fs;
 use std::path::{Path, PathBuf};

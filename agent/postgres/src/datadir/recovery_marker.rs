@@ -5,12 +5,12 @@
 //! directory with WAL beyond it may be rewound to that position or an earlier one, but must not run as a standby.
 
 use crate::error::Error;
-use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{RECOVERED, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::settings::Settings;
 use crate::util::files;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

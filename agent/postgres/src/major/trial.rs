@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::settings::DesiredConfig;
 use crate::util::dirs::entry_names;
 use crate::util::quoting::quoted;
+use primacy_os::proc;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -128,9 +129,8 @@ async fn check_huge_pages(scratch: &Scratch) -> Result<(), Error> {
     if value("huge_pages").await != "on" || value("huge_page_size").await != "0" {
         return Ok(());
     }
-    let kernel = |name| fs::read_to_string(format!("/proc/sys/vm/{name}")).ok()?.trim().parse::<u64>().ok();
-    let Some(reserved) = kernel("nr_hugepages") else { return Ok(()) };
-    let pool = reserved + kernel("nr_overcommit_hugepages").unwrap_or(0);
+    let Some(reserved) = proc::sysctl("vm.nr_hugepages") else { return Ok(()) };
+    let pool = reserved + proc::sysctl("vm.nr_overcommit_hugepages").unwrap_or(0);
     match value("shared_memory_size_in_huge_pages").await.parse::<u64>() {
         Ok(needed) if needed > pool => Err(Error::Unfit(format!(
             "with huge_pages = on, the new version needs {needed} huge pages, but the host has {pool}; raise \

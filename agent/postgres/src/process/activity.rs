@@ -1,8 +1,9 @@
 //! Whether recovery or a checkpoint makes progress, and whether the server is overloaded, according to the kernel's counters.
 
 use crate::process::Postmaster;
-use crate::process::children::{Kind, children_of, field, state};
+use crate::process::children::{Kind, children_of};
 use crate::util::progress::{ProgressTracker, process_counters};
+use primacy_os::proc;
 
 /// A server with this many runnable processes for each processor that it may use is overloaded.
 const OVERLOAD: usize = 8;
@@ -37,10 +38,10 @@ impl Postmaster {
                 Kind::Startup if !child.title.contains("waiting for") => process_counters(pid),
                 // The checkpointer also uses CPU time while it waits for other processes, so only its writes
                 // count.
-                Kind::Checkpointer => field(pid, "io", "wchar"),
+                Kind::Checkpointer => proc::io(pid).map(|io| io.wchar.to_string()),
                 _ => continue,
             });
-            activity.waits_for_disk |= state(pid) == Some('D');
+            activity.waits_for_disk |= proc::state(pid) == Some('D');
         }
         activity
     }
@@ -49,7 +50,7 @@ impl Postmaster {
     pub(crate) fn is_overloaded(&self) -> bool {
         let limit = OVERLOAD * std::thread::available_parallelism().map_or(1, usize::from);
         let children = self.pid().and_then(|pid| children_of(pid.unsigned_abs()).ok()?).unwrap_or_default();
-        children.iter().filter(|child| state(child.pid) == Some('R')).nth(limit).is_some()
+        children.iter().filter(|child| proc::state(child.pid) == Some('R')).nth(limit).is_some()
     }
 
     /// Records the current activity as progress of `tracker`. The caller detects storage that hangs.

@@ -5,10 +5,8 @@
 
 use crate::error::Error;
 use crate::process::Postmaster;
-use crate::util::files;
+use primacy_os::proc;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use std::fs;
-use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -52,7 +50,7 @@ impl Child {
 impl Process {
     /// Whether the process is still a child of its parent, which it is until the parent has noticed its exit.
     pub(crate) fn exists(self) -> bool {
-        field(self.pid, "status", "PPid") == Some(self.parent.to_string())
+        proc::stat(self.pid).is_ok_and(|stat| stat.ppid.unsigned_abs() == self.parent)
     }
 
     /// Sends a signal, unless the process has exited.
@@ -70,10 +68,7 @@ impl Postmaster {
     pub(crate) fn children(&self) -> Result<Vec<Child>, Error> {
         let none = || Error::Unfit("PostgreSQL is not running".to_owned());
         let processes = children_of(self.pid().ok_or_else(none)?.unsigned_abs())?.ok_or_else(none)?;
-        let titled = processes.into_iter().filter_map(|process| {
-            let title = fs::read(format!("/proc/{}/cmdline", process.pid)).ok()?;
-            Some((process, String::from_utf8_lossy(&title).trim_end_matches(['\0', ' ']).to_owned()))
-        });
+        let titled = processes.into_iter().map(|process| (process, proc::title(process.pid)));
         Ok(classify(titled.collect()))
     }
 
@@ -95,20 +90,11 @@ impl Postmaster {
 
 /// The child processes of `parent`; `None` if it has exited.
 pub(crate) fn children_of(parent: u32) -> Result<Option<Vec<Process>>, Error> {
-    let pids = files::read(Path::new(&format!("/proc/{parent}/task/{parent}/children")))?;
-    let process = |pid: &str| Some(Process { pid: pid.parse().ok()?, parent });
-    Ok(pids.map(|pids| pids.split_whitespace().filter_map(process).collect()))
-}
-
-/// The value of a `name: value` line in a file below `/proc/PID`.
-pub(crate) fn field(pid: u32, file: &str, name: &str) -> Option<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-    text.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
-}
-
-/// The scheduler state: `R` running, `S` sleeping, `D` waiting for I/O, `T` stopped.
-pub(crate) fn state(pid: u32) -> Option<char> {
-    field(pid, "status", "State")?.chars().next()
+    match proc::children(parent) {
+        Ok(pids) => Ok(Some(pids.into_iter().map(|pid| Process { pid, parent }).collect())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io(format!("list the children of process {parent}"))(error)),
+    }
 }
 
 fn classify(mut titled: Vec<(Process, String)>) -> Vec<Child> {

@@ -4,9 +4,9 @@
 //! the last instruction of the process, but before it closes the sockets and notifies the postmaster.
 
 use crate::process::Postmaster;
-use crate::process::children::{Process, children_of, field};
+use crate::process::children::{Process, children_of};
+use primacy_os::proc;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use std::fs;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -28,8 +28,8 @@ pub(crate) enum Exit {
 impl Process {
     /// A process whose state cannot be read counts as running.
     pub(crate) fn exit(self) -> Exit {
-        match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
-            Ok(stat) => parse_exit(&stat).unwrap_or(Exit::Running),
+        match proc::stat(self.pid) {
+            Ok(stat) => exit_in(&stat),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Exit::Normal,
             Err(_) => Exit::Running,
         }
@@ -62,37 +62,33 @@ impl Postmaster {
 
     /// The sum of the shared memory that each child has mapped, in bytes. Reserved huge pages do not count.
     pub(crate) fn mapped_bytes(&self) -> u64 {
-        let kilobytes =
-            |it: Process| field(it.pid, "status", "RssShmem")?.strip_suffix(" kB")?.parse::<u64>().ok();
+        let kilobytes = |it: Process| proc::status(it.pid)?.rssshmem;
         self.processes().into_iter().flatten().filter_map(kilobytes).sum::<u64>() << 10
     }
 }
 
 /// The kernel sets the exit status before it detaches the memory, whose size it then shows as zero.
-fn parse_exit(stat: &str) -> Option<Exit> {
+fn exit_in(stat: &proc::Stat) -> Exit {
     /// Unlike the status, this flag is visible without the permission to inspect the process.
-    const PF_SIGNALED: u64 = 0x400;
-    let fields: Vec<_> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
-    // The numbers are those of proc_pid_stat(5).
-    let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    Some(match (number(23)?, number(9)? & PF_SIGNALED, number(52)?) {
-        (1.., ..) => Exit::Running,
-        (0, 0, 0 | 0x100) => Exit::Normal,
-        (0, 0, 0x200) => Exit::Aborted,
+    const PF_SIGNALED: u32 = 0x400;
+    match (stat.vsize, stat.flags & PF_SIGNALED, stat.exit_code) {
+        (1.., ..) | (.., None) => Exit::Running,
+        (0, 0, Some(0 | 0x100)) => Exit::Normal,
+        (0, 0, Some(0x200)) => Exit::Aborted,
         (0, ..) => Exit::Crashed,
-    })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Exit, parse_exit};
+    use super::{Exit, exit_in, proc};
     use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
     use std::process::Command;
 
     #[test]
     fn status_is_known_before_the_parent_has_it() {
-        let exit = |pid: u32| parse_exit(&std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap());
-        assert_eq!(exit(std::process::id()), Some(Exit::Running));
+        let exit = |pid: u32| exit_in(&proc::stat(pid).unwrap());
+        assert_eq!(exit(std::process::id()), Exit::Running);
         for (script, expected) in [
             ("exit 0", Exit::Normal),
             ("exit 1", Exit::Normal),
@@ -103,7 +99,7 @@ mod tests {
             let mut child = Command::new("sh").args(["-c", script]).spawn().unwrap();
             waitid(WaitId::Pid(Pid::from_child(&child)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
                 .unwrap();
-            assert_eq!(exit(child.id()), Some(expected), "{script}");
+            assert_eq!(exit(child.id()), expected, "{script}");
             child.wait().unwrap();
         }
     }

@@ -2,9 +2,8 @@
 
 use crate::error::Error;
 use crate::process::Postmaster;
-use std::fs::File;
+use primacy_os::proc::StateWatch;
 use std::io::ErrorKind;
-use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -15,15 +14,6 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 /// How long the postmaster may take to read its configuration.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The state letter in an open `/proc/PID/stat`; `None` if the process has exited.
-fn live_state(stat: &File) -> Option<u8> {
-    // The state follows the name, which is in parentheses and has at most 15 bytes.
-    let mut start = [0; 64];
-    let length = stat.read_at(&mut start, 0).ok()?;
-    let name_end = start[..length].iter().rposition(|byte| *byte == b')')?;
-    start.get(name_end + 2).copied().filter(|state| !b"ZX".contains(state))
-}
 
 impl Postmaster {
     /// Waits until the postmaster accepts a connection and replies in any way.
@@ -48,12 +38,12 @@ impl Postmaster {
     /// Whether the kernel shows the postmaster as stopped or in an uninterruptible wait.
     pub(crate) fn is_blocked(&self) -> bool {
         let mut stat = self.stat.lock().take();
-        let state = stat.as_ref().and_then(live_state).or_else(|| {
-            stat = self.pid().and_then(|pid| File::open(format!("/proc/{pid}/stat")).ok());
-            live_state(stat.as_ref()?)
+        let state = stat.as_ref().and_then(StateWatch::state).or_else(|| {
+            stat = self.pid().and_then(|pid| StateWatch::open(pid.unsigned_abs()));
+            stat.as_ref()?.state()
         });
         *self.stat.lock() = stat;
-        matches!(state, Some(b'T' | b't' | b'D'))
+        matches!(state, Some('T' | 't' | 'D'))
     }
 
     /// Returns once the postmaster has read its configuration files and has signalled its children to do so.

@@ -5,6 +5,7 @@ use crate::settings::Settings;
 use crate::util::programs::is_named;
 use crate::util::progress::STALL_TIMEOUT;
 use crate::util::shared::Shared;
+use primacy_os::proc::{self, StateWatch};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -27,7 +28,7 @@ pub(crate) struct Postmaster {
     /// Only the paths and the port are used, which never change.
     pub(super) settings: Arc<Settings>,
     /// The postmaster's `/proc/PID/stat`. An open file stays bound to its process.
-    pub(super) stat: Shared<Option<fs::File>>,
+    pub(super) stat: Shared<Option<StateWatch>>,
     /// The agent has stopped the postmaster, to complete its shutdown.
     pub(crate) is_suspended: Shared<bool>,
 }
@@ -82,9 +83,8 @@ impl Postmaster {
 pub(crate) fn find_postmaster(data_dir: &Path) -> Option<(i32, OwnedFd)> {
     let pid = pid_file_line(data_dir, 0).trim().parse::<i32>().ok().filter(|pid| *pid > 1)?;
     let handle = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-    let works_here = fs::read_link(format!("/proc/{pid}/cwd")).ok()? == fs::canonicalize(data_dir).ok()?;
-    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
-    let name = program.file_name()?.to_string_lossy().into_owned();
+    let works_here = proc::working_dir(pid.unsigned_abs())? == fs::canonicalize(data_dir).ok()?;
+    let name = proc::program_name(pid.unsigned_abs())?;
     (works_here && is_named(&name, "postgres")).then_some((pid, handle))
 }
 

@@ -1,7 +1,8 @@
 //! Interrupting a `restore_command`. The startup process does nothing else while one runs.
 
 use crate::process::Postmaster;
-use crate::process::children::{Process, children_of, field};
+use crate::process::children::{Process, children_of};
+use primacy_os::proc;
 use rustix::process::Signal;
 use std::path::Path;
 
@@ -42,10 +43,10 @@ pub(crate) fn below_limit(command: &str, limit: &Path, segment: u64) -> String {
 /// Whether the shell has installed the trap of [`interruptible`]. It has not if an older agent wrote the
 /// command.
 pub(crate) fn is_interruptible(shell: Process) -> bool {
-    let caught = field(shell.pid, "status", "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+    let caught = proc::status(shell.pid).map(|status| status.sigcgt);
     // Check the process name too: between fork and exec, the child still has the startup process's signal
     // handlers.
-    field(shell.pid, "status", "Name").is_some_and(|name| !crate::util::programs::is_named(&name, "postgres"))
+    proc::stat(shell.pid).is_ok_and(|stat| !crate::util::programs::is_named(&stat.comm, "postgres"))
         && caught.is_some_and(|mask| mask & (1 << (Signal::USR2.as_raw() - 1)) != 0)
 }
 

@@ -3,7 +3,8 @@
 //! This takes the place of a short `wal_sender_timeout`, which would also end the streams of standbys that cannot reconnect.
 
 use crate::process::Postmaster;
-use crate::process::children::{Kind, field};
+use crate::process::children::Kind;
+use primacy_os::proc;
 use rustix::process::Signal;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,7 @@ struct Sender {
     reply: Reply,
     heard_at: Instant,
     /// The number of times that the process has slept, if it was read since the last query.
-    sleeps: Option<String>,
+    sleeps: Option<u64>,
 }
 
 /// The WAL senders of the members that reply at short intervals.
@@ -56,7 +57,9 @@ impl SenderWatch {
     /// Continues without SQL. Each reply wakes its sender, so one that keeps sleeping has received none.
     pub(crate) fn observe_processes(&mut self, now: Instant) {
         self.senders.retain(|pid, sender| {
-            let Some(sleeps) = field(*pid, "status", "voluntary_ctxt_switches") else { return false };
+            let Some(sleeps) = proc::status(*pid).and_then(|status| status.voluntary_ctxt_switches) else {
+                return false;
+            };
             match sender.sleeps.replace(sleeps.clone()) {
                 Some(before) if before == sleeps => {}
                 Some(_) => sender.heard_at = now,

@@ -9,7 +9,6 @@ use crate::datadir::transit::{finish_move, is_vacant, return_host_files, set_hos
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{HOST_SUFFIX, KEPT, SPOOL_SUFFIX};
-use crate::process::children::{field, state};
 use crate::settings::Settings;
 use crate::settings::Upstream;
 use crate::util::child_process::Program;
@@ -17,6 +16,7 @@ use crate::util::dirs::{disk_usage, entry_names, is_empty, remove_all};
 use crate::util::progress::ProgressTracker;
 use crate::util::quoting::conninfo;
 use crate::util::{files, layout};
+use primacy_os::proc;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -265,10 +265,9 @@ async fn await_stall(settings: &Settings, tracker: &mut ProgressTracker, output:
         bytes.into_iter().for_each(|bytes| tracker.update(|progress| progress.done_bytes = bytes));
         let before = std::mem::take(&mut traffic);
         for pid in restore_programs(dir) {
-            let count = |name| field(pid, "io", name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
-            let total = count("rchar") + count("wchar");
+            let total = proc::io(pid).map_or(0, |io| io.rchar + io.wchar);
             let more = total.saturating_sub(before.get(&pid).copied().unwrap_or(0));
-            if more >= WORKING_BYTES || state(pid) == Some('D') {
+            if more >= WORKING_BYTES || proc::state(pid) == Some('D') {
                 tracker.touch();
             }
             traffic.insert(pid, total);

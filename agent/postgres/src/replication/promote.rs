@@ -6,10 +6,11 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::STANDBY_SIGNAL;
 use crate::process::Postmaster;
-use crate::process::children::{Kind, Process, field, state};
+use crate::process::children::{Kind, Process};
 use crate::process::postmaster::{BLOCKED_AFTER, UrgentPoll, step_deadline};
 use crate::server::config::sources::Sources;
 use crate::util::files;
+use primacy_os::proc;
 use rustix::process::Signal;
 use std::convert::Infallible;
 use std::fs;
@@ -173,8 +174,8 @@ async fn end_conflicts(postgres: &Postgres, deadline: Instant) -> Infallible {
     let mut read = (None, Instant::now());
     loop {
         sleep(BLOCKED_AFTER).await;
-        let sleeping = postmaster.startup().filter(|(pid, _)| state(*pid) == Some('S'));
-        let bytes = sleeping.and_then(|(pid, _)| field(pid, "io", "rchar"));
+        let sleeping = postmaster.startup().filter(|(pid, _)| proc::state(*pid) == Some('S'));
+        let bytes = sleeping.and_then(|(pid, _)| proc::io(pid).map(|io| io.rchar));
         if bytes.is_none() || bytes != read.0 {
             read = (bytes, Instant::now());
         }

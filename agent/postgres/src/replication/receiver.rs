@@ -10,8 +10,8 @@ use crate::process::children::Child;
 use crate::server::config::sources::LONG_TIMEOUT;
 use crate::server::observe::has_received;
 use crate::util::files;
+use primacy_os::network::{self, TcpSocket};
 use rustix::process::Signal;
-use std::fs;
 use tokio::time::Instant;
 
 /// Whether the receiver streams, whether it has just had a message, and whether replay waits for it.
@@ -64,30 +64,11 @@ impl Postgres {
         let receiver = self
             .postmaster
             .wal_receiver()
-            .filter(|it| !has_received(it) && connections(it).iter().any(|tcp| tcp.repeats >= 2));
+            .filter(|it| !has_received(it) && connections(it).iter().any(|tcp| tcp.retransmissions >= 2));
         receiver.inspect(|it| it.process.signal(Signal::TERM)).is_some()
     }
 }
 
-/// The sending side of a TCP connection.
-struct Connection {
-    /// The bytes that the peer has not acknowledged.
-    unacknowledged: u32,
-    /// How often the oldest packet was sent again.
-    repeats: u32,
-}
-
-fn connections(child: &Child) -> Vec<Connection> {
-    let pid = child.process.pid;
-    let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let targets: Vec<_> = open.filter_map(|fd| fs::read_link(fd.path()).ok()).collect();
-    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
-    let number = |text: &str| u32::from_str_radix(text.split(':').next()?, 16).ok();
-    let parse = |line: &str| {
-        let mut columns = line.split_whitespace();
-        let connection =
-            Connection { unacknowledged: number(columns.nth(4)?)?, repeats: number(columns.nth(1)?)? };
-        targets.contains(&format!("socket:[{}]", columns.nth(2)?).into()).then_some(connection)
-    };
-    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(parse).collect()
+fn connections(child: &Child) -> Vec<TcpSocket> {
+    network::sockets_of(child.process.pid).unwrap_or_default()
 }

@@ -277,7 +277,7 @@ fn write_chunk(path: &Path, offset: u64, length: u64, text: &str) -> Result<(), 
     let write = || {
         path.parent().map_or(Ok(()), create_subdir)?;
         let mut file = File::options().create(true).append(true).open(path)?;
-        crate::util::permissions::apply(path)?;
+        primacy_os::permissions::apply(path)?;
         file.set_len(offset)?;
         file.write_all(&bytes)?;
         file.sync_all()

@@ -7,6 +7,7 @@ use crate::lsn::Position;
 use crate::process::postmaster::wait;
 use crate::settings::Upstream;
 use crate::util::files;
+use primacy_os::proc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -160,6 +161,6 @@ impl Postgres {
 
 /// The command line of a running `restore_command`, with its process ID, unless it fetches a history file.
 fn segment_request(pid: u32) -> Option<(u32, String)> {
-    let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let command = proc::title(pid);
     (command.contains("RECOVERYXLOG") && !command.contains("RECOVERYHISTORY")).then_some((pid, command))
 }

@@ -5,6 +5,7 @@ use crate::handle::Postgres;
 use crate::util::files;
 use crate::util::quoting::literal;
 use primacy_commit::{CHECK_ANSWER, CHECK_VARIABLE, ENFORCE_PARAMETER, FILE_NAME, LIBRARY};
+use primacy_os::proc;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
@@ -94,9 +95,8 @@ impl Postgres {
 
     fn was_started_with_library(&self) -> bool {
         let Some(pid) = self.postmaster.pid() else { return false };
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let environment = String::from_utf8_lossy(&environment);
-        environment.split('\0').any(|entry| entry.starts_with("LD_PRELOAD=") && entry.contains(FILE_NAME))
+        let preloaded = proc::variable(pid.unsigned_abs(), "LD_PRELOAD");
+        preloaded.is_some_and(|files| files.to_string_lossy().contains(FILE_NAME))
     }
 
     /// Writes the library into the run directory. Returns the value of `LD_PRELOAD` for that file, or else for the packaged copy.

@@ -5,11 +5,12 @@
 
 use crate::handle::Postgres;
 use crate::process::Postmaster;
-use crate::process::children::{Child, Kind, Process, state};
+use crate::process::children::{Child, Kind, Process};
 use crate::process::exit::Exit;
 use crate::process::postmaster::POLL_INTERVAL;
 use crate::runner::Runner;
 use crate::version::Feature;
+use primacy_os::proc;
 use rustix::process::{Resource, Signal, getrlimit};
 use std::collections::BTreeMap;
 use std::net::{Shutdown, TcpStream};
@@ -184,7 +185,7 @@ struct Suspension<'a>(&'a Postmaster);
 impl Suspension<'_> {
     async fn begin(postmaster: &Postmaster) -> Option<Suspension<'_>> {
         let reach = async |wanted| {
-            while state(postmaster.pid()?.unsigned_abs())? != wanted {
+            while proc::state(postmaster.pid()?.unsigned_abs())? != wanted {
                 sleep(POLL_INTERVAL / 4).await;
             }
             Some(())

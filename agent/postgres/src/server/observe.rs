@@ -10,7 +10,8 @@ use crate::process::children::{Child, Kind};
 use crate::server::config::sync_standbys::SyncStandbys;
 use crate::settings::Settings;
 use crate::util::files;
-use std::fs::{self, File};
+use primacy_os::proc::{self, FileTarget};
+use std::fs::File;
 use std::io::ErrorKind;
 use tokio::time::Instant;
 
@@ -125,9 +126,11 @@ async fn sync_segment(settings: &Settings, end: Position, segment: u64) -> Resul
 /// Whether the WAL receiver has received any WAL. Its process title changes only when new WAL is flushed, so
 /// an open segment file also counts.
 pub(crate) fn has_received(receiver: &Child) -> bool {
-    let open = fs::read_dir(format!("/proc/{}/fd", receiver.process.pid)).into_iter().flatten().flatten();
-    // Only the form of the name matters, so any segment size will do.
-    let mut segments = open
-        .filter_map(|fd| segment_start_lsn(fs::read_link(fd.path()).ok()?.file_name()?.to_str()?, 1 << 20));
+    let open = proc::open_files(receiver.process.pid).unwrap_or_default();
+    let mut segments = open.iter().filter_map(|file| {
+        let FileTarget::Path(path) = &file.target else { return None };
+        // Only the form of the name matters, so any segment size will do.
+        segment_start_lsn(path.file_name()?.to_str()?, 1 << 20)
+    });
     receiver.title.starts_with("walreceiver streaming") || segments.next().is_some()
 }

@@ -10,6 +10,7 @@ use crate::process::postmaster::POLL_INTERVAL;
 use crate::process::restore_command::{interrupt_shell, is_interruptible};
 use crate::server::config::sync_standbys::requires_sync_standbys;
 use crate::util::files;
+use primacy_os::proc;
 use rustix::process::Signal;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -96,7 +97,7 @@ impl Postgres {
 
     /// The timeline whose history file `restore_command` is fetching, if any.
     pub fn requested_history(&self) -> Option<u32> {
-        let command = std::fs::read_to_string(format!("/proc/{}/cmdline", self.running_restore()?)).ok()?;
+        let command = proc::title(self.running_restore()?);
         u32::from_str_radix(command.split_once("case ")?.1.split_once(".history in ")?.0, 16).ok()
     }
 

@@ -7,7 +7,6 @@ use crate::handle::Postgres;
 use crate::lsn::segment_start_lsn;
 use crate::names::{SOURCES_CONF, SPOOL_PENDING, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::process::Postmaster;
-use crate::process::children::state;
 use crate::process::log::CURRENT_LOGFILES;
 use crate::process::postmaster::wait;
 use crate::runner::Runner;
@@ -17,6 +16,7 @@ use crate::util::progress::{ProgressTracker, process_counters};
 use crate::util::quoting::quoted;
 use crate::util::{files, programs};
 use crate::version::Feature;
+use primacy_os::proc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -132,8 +132,8 @@ impl Postgres {
     /// Whether a starting standby needs an upstream server to make progress. `unchanged` is how long the
     /// title of its startup process has shown the same segment.
     async fn needs_source(&self, unchanged: Duration, deadline: Instant) -> bool {
-        let idle =
-            unchanged >= IDLE && self.postmaster.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
+        let idle = unchanged >= IDLE
+            && self.postmaster.startup().is_some_and(|(pid, _)| proc::state(pid) == Some('S'));
         unchanged >= SOURCE_NEEDED_AFTER
             || idle && self.observe(deadline).await.is_ok_and(|observed| observed.consistent)
     }

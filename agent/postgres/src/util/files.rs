@@ -1,226 +1,57 @@
-//! File operations that survive a power failure: write a temporary file, sync it, and rename it.
+//! File operations with this crate's error. [`primacy_os::files`] does the durable writes, and documents them.
+
+pub(crate) use primacy_os::files::{is_temporary, wait_for_writes};
 
 use crate::error::Error;
-use crate::names::TEMP_EXTENSION;
-use crate::util::permissions;
-use primacy_os::spawn_blocking;
-use std::collections::BTreeMap;
+use primacy_os::files as durable;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use tokio::sync::Mutex;
 
-/// Replaces a file atomically and durably. Only its owner can read it, except in a data directory with group
-/// access.
-///
-/// # Errors
-/// If a step fails. The old file is unchanged then, unless only the sync of the directory failed.
-pub fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
-    replace_unsynced(path, content)?;
-    sync_parent(path)
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
+    Ok(durable::replace(path, content)?)
 }
 
-/// Replaces a file. A crash can undo that until the directory is synced.
-fn replace_unsynced(path: &Path, content: &[u8]) -> Result<(), Error> {
-    let what = || Error::io(format!("write {}", path.display()));
-    let temporary = path.with_extension(TEMP_EXTENSION);
-    let open = || open_exclusively(&temporary);
-    // An interrupted command may have left the temporary file with another owner.
-    let mut file = open()
-        .or_else(|why| fs::remove_file(&temporary).map_err(|_| why).and_then(|()| open()))
-        .map_err(what())?;
-    let written = file.set_permissions(fs::Permissions::from_mode(permissions::for_file(path)));
-    let written = written.and_then(|()| file.write_all(content)).and_then(|()| file.sync_all());
-    let replaced = written.and_then(|()| fs::rename(&temporary, path));
-    replaced.inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(what())
+pub(crate) async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
+    Ok(durable::write(path, content).await?)
 }
 
-/// Opens an empty temporary file, and locks it against other threads and processes that replace the same file.
-fn open_exclusively(path: &Path) -> io::Result<File> {
-    loop {
-        let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-        // Some network file systems have no locks.
-        drop(file.lock());
-        // The previous holder of the lock has renamed the file.
-        let inode = file.metadata()?.ino();
-        if fs::metadata(path).is_ok_and(|current| current.ino() == inode) {
-            return file.set_len(0).map(|()| file);
-        }
-    }
-}
-
-/// Whether this is the name of a file that an interrupted [`replace`] has left.
-pub(crate) fn is_temporary(name: impl AsRef<Path>) -> bool {
-    name.as_ref().extension().is_some_and(|extension| extension == TEMP_EXTENSION)
-}
-
-/// Serializes the writes that run on blocking threads, so that the last one started wins. It also guards the
-/// cache of [`persist`].
-static WRITE_QUEUE: Mutex<BTreeMap<PathBuf, Option<Durable>>> = Mutex::const_new(BTreeMap::new());
-
-/// Like [`replace`], but on a blocking thread, so that a slow disk cannot delay lease renewal. A file that
-/// already has this content is not rewritten, which speeds up the restart of a crashed primary.
-///
-/// The write continues if the future is dropped. Call [`wait_for_writes`] before doing anything else to the directory
-/// then.
-///
-/// # Errors
-/// As [`replace`].
-pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
-    run_queued(move |_| {
-        let unchanged = fs::read(&path).is_ok_and(|unchanged| unchanged == content);
-        // The earlier writer may have died before it synced the directory.
-        if unchanged && permissions::apply(&path).is_ok() {
-            sync_parent(&path)
-        } else {
-            replace(&path, &content)
-        }
-    })
-    .await
-}
-
-/// Replaces a file with what `edit` makes of its contents; no other [`write()`] comes between. Returns whether it changed.
-///
-/// # Errors
-/// If the file cannot be read or replaced. A missing file counts as empty.
-pub async fn update(
+pub(crate) async fn update(
     path: PathBuf,
     edit: impl FnOnce(&[u8]) -> Vec<u8> + Send + 'static,
 ) -> Result<bool, Error> {
-    run_queued(move |_| {
-        let before = read_bytes(&path)?;
-        let after = edit(&before);
-        if after == before { Ok(false) } else { replace(&path, &after).map(|()| true) }
-    })
-    .await
+    Ok(durable::update(path, edit).await?)
 }
 
-/// The contents of a file in any encoding; empty if it does not exist.
+pub(crate) async fn persist(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
+    Ok(durable::persist(path, content).await?)
+}
+
+pub(crate) async fn rename(from: PathBuf, to: PathBuf) -> Result<(), Error> {
+    Ok(durable::rename(from, to).await?)
+}
+
+pub(crate) async fn create_empty(directory: PathBuf, names: Vec<String>) -> Result<(), Error> {
+    Ok(durable::create_empty(directory, names).await?)
+}
+
+pub(crate) async fn off_thread(
+    work: impl FnOnce() -> Result<(), Error> + Send + 'static,
+) -> Result<(), Error> {
+    durable::off_thread(work).await
+}
+
+pub(crate) fn sync_parent(path: &Path) -> Result<(), Error> {
+    Ok(durable::sync_parent(path)?)
+}
+
 pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
-    match fs::read(path) {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        read => read.map_err(Error::io(format!("read {}", path.display()))),
-    }
+    Ok(durable::read_bytes(path)?)
 }
 
 /// Whether the file contains exactly this text.
 pub(crate) fn has_content(path: &Path, text: &str) -> bool {
     read(path).is_ok_and(|output| output.as_deref() == Some(text))
-}
-
-/// Renames a file within its directory, durably and on a blocking thread.
-///
-/// # Errors
-/// If the rename or the sync fails.
-pub(crate) async fn rename(from: PathBuf, to: PathBuf) -> Result<(), Error> {
-    run_queued(move |_| {
-        fs::rename(&from, &to).map_err(Error::io(format!("rename {}", from.display())))?;
-        sync_parent(&to)
-    })
-    .await
-}
-
-/// Like [`write()`], for state that is saved repeatedly and must be durable. Once this process has synced the
-/// content, a further call only reads the file.
-///
-/// # Errors
-/// As [`replace`].
-pub async fn persist(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
-    run_queued(move |known| persist_blocking(known.entry(path.clone()).or_default(), &path, content, sync))
-        .await
-}
-
-/// The content of a file that this process has synced.
-struct Durable {
-    content: Vec<u8>,
-    /// The device and inode of its directory, which change when a re-clone replaces the data directory.
-    directory: (u64, u64),
-}
-
-/// Rewrites the file unless this process has synced the same content. Matching content alone proves nothing:
-/// its writer may have died before the sync, and after a failed sync a second one can succeed although the
-/// data was lost.
-fn persist_blocking(
-    known: &mut Option<Durable>,
-    path: &Path,
-    content: Vec<u8>,
-    sync: impl Fn(&Path) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let directory = parent_dir(path);
-    let location = fs::metadata(directory).map_err(Error::io(format!("access {}", directory.display())))?;
-    let location = (location.dev(), location.ino());
-    let before = known.take().filter(|before| before.directory == location);
-    let unchanged = || fs::read(path).is_ok_and(|unchanged| unchanged == content);
-    if !before.as_ref().is_some_and(|before| before.content == content && unchanged()) {
-        replace_unsynced(path, &content)?;
-        sync(directory)?;
-        if before.is_none() {
-            // The directory itself may just have been renamed, as after a clone.
-            sync(parent_dir(directory))?;
-        }
-    }
-    *known = Some(Durable { content, directory: location });
-    Ok(())
-}
-
-/// Creates empty files and syncs their directory once. Existing files keep their content.
-///
-/// # Errors
-/// If a file cannot be created. Some of the others may exist then.
-pub(crate) async fn create_empty(directory: PathBuf, names: Vec<String>) -> Result<(), Error> {
-    run_queued(move |_| {
-        for name in &names {
-            let path = directory.join(name);
-            let made = File::options().create(true).append(true).mode(0o600).open(&path);
-            made.and_then(|_| permissions::apply(&path))
-                .map_err(Error::io(format!("write {}", path.display())))?;
-        }
-        sync(&directory)
-    })
-    .await
-}
-
-/// Waits for writes that are still running because their futures were dropped.
-pub async fn wait_for_writes() {
-    drop(WRITE_QUEUE.lock().await);
-}
-
-/// Runs blocking file operations in turn with [`write()`], without blocking the calling thread.
-pub(crate) async fn off_thread(
-    write: impl FnOnce() -> Result<(), Error> + Send + 'static,
-) -> Result<(), Error> {
-    run_queued(move |_| write()).await
-}
-
-async fn run_queued<T: Send + 'static>(
-    write: impl FnOnce(&mut BTreeMap<PathBuf, Option<Durable>>) -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let mut queue = WRITE_QUEUE.lock().await;
-    let written = spawn_blocking(move || {
-        let written = write(&mut queue);
-        drop(queue);
-        written
-    });
-    written.await.unwrap_or_else(|why| Err(Error::io("write a file")(why.into())))
-}
-
-/// Syncs the directory that contains `path`, which makes a rename or a new file durable.
-///
-/// # Errors
-/// If the directory cannot be synced.
-pub fn sync_parent(path: &Path) -> Result<(), Error> {
-    sync(parent_dir(path))
-}
-
-fn parent_dir(path: &Path) -> &Path {
-    path.parent().unwrap_or(Path::new("/"))
-}
-
-/// Syncs a file or a directory.
-fn sync(path: &Path) -> Result<(), Error> {
-    let synced = File::open(path).and_then(|open| open.sync_all());
-    synced.map_err(Error::io(format!("sync {}", path.display())))
 }
 
 /// Whether the path exists. Unlike [`Path::exists`], this fails if the path cannot be accessed.
@@ -274,95 +105,7 @@ mod tests {
     use crate::names::IDENTITY;
     use crate::{Postgres, Settings};
     use serde_json::json;
-    use std::cell::RefCell;
-
-    #[test]
-    fn concurrent_replacements_all_succeed_and_are_whole() {
-        let directory = std::env::temp_dir().join(format!("primacy-concurrent-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        let path = &directory.join("x.pgpass");
-        std::thread::scope(|scope| {
-            for writer in 1..=4u8 {
-                scope.spawn(move || {
-                    for _ in 0..25 {
-                        replace_unsynced(path, &vec![writer; writer.into()]).unwrap();
-                        let content = fs::read(path).unwrap();
-                        assert_eq!(content, vec![content[0]; content[0].into()]);
-                    }
-                });
-            }
-        });
-        fs::remove_dir_all(directory).unwrap();
-    }
-
-    #[tokio::test(flavor = "current_thread")]
-    async fn slow_write_blocks_only_later_writes() {
-        let directory = std::env::temp_dir().join(format!("primacy-slow-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        let path = directory.join("x.json");
-        let (answers, disk) = std::sync::mpsc::channel::<()>();
-        let old = path.clone();
-        let (start, started) = tokio::sync::oneshot::channel();
-        let mut cancelled = Box::pin(run_queued(move |_| {
-            start.send(()).expect("the test waits for the write");
-            disk.recv().expect("the test releases the write");
-            replace(&old, b"old")
-        }));
-        // Other tests share the queue, so the write may have to wait for its turn.
-        tokio::select! {
-            biased;
-            _ = &mut cancelled => panic!("the blocked write finished"),
-            started = started => started.unwrap(),
-        }
-        drop(cancelled);
-        let mut later = Box::pin(write(path.clone(), b"new".to_vec()));
-        tokio::select! {
-            biased;
-            () = wait_for_writes() => panic!("wait_for_writes returned during a write"),
-            _ = &mut later => panic!("the later write overtook the first"),
-            () = tokio::task::yield_now() => {}
-        }
-        answers.send(()).unwrap();
-        later.await.unwrap();
-        wait_for_writes().await;
-        assert_eq!(fs::read(&path).unwrap(), b"new");
-        fs::remove_dir_all(&directory).unwrap();
-    }
-
-    #[test]
-    fn persist_syncs_once_and_rewrites_after_a_failed_sync() {
-        let directory = std::env::temp_dir().join(format!("primacy-keep-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        let path = directory.join("x.json");
-        let mut known = None;
-        let mut keep = |content: &str, works: bool| {
-            let synced = RefCell::new(Vec::new());
-            let kept = persist_blocking(&mut known, &path, content.into(), |path| {
-                synced.borrow_mut().push(path.to_owned());
-                if works { Ok(()) } else { Err(Error::Unfit("injected sync failure".to_owned())) }
-            });
-            assert_eq!(kept.is_ok(), works);
-            (fs::metadata(&path).unwrap().ino(), synced.into_inner())
-        };
-        let all = [directory.clone(), std::env::temp_dir()];
-        fs::write(&path, "old").unwrap();
-        let left = fs::metadata(&path).unwrap().ino();
-        let (taken_over, synced) = keep("old", true);
-        assert!(taken_over != left && synced == all, "a file from an earlier agent is rewritten");
-        assert_eq!(keep("old", true), (taken_over, vec![]));
-        let (lost, synced) = keep("new", false);
-        assert_eq!((fs::read(&path).unwrap(), synced), (b"new".to_vec(), vec![directory.clone()]));
-        let (written, synced) = keep("new", true);
-        assert!(written != lost && synced == all, "a sync has failed");
-        assert_eq!(keep("new", true), (written, vec![]));
-        assert_eq!(keep("newer", true).1, std::slice::from_ref(&directory));
-        let moved = directory.with_extension("moved");
-        fs::rename(&directory, &moved).unwrap();
-        fs::create_dir_all(&directory).unwrap();
-        assert_eq!(keep("newest", true).1, all, "the directory was replaced");
-        fs::remove_dir_all(&moved).unwrap();
-        fs::remove_dir_all(&directory).unwrap();
-    }
+    use std::os::unix::fs::MetadataExt as _;
 
     #[tokio::test(flavor = "current_thread")]
     async fn identity_file_of_an_earlier_agent_is_synced_again() {
@@ -370,21 +113,12 @@ mod tests {
         fs::create_dir_all(&data_dir).unwrap();
         let path = data_dir.join(IDENTITY);
         fs::write(&path, "{}").unwrap();
+        let inode = || fs::metadata(&path).unwrap().ino();
+        let before = inode();
         let postgres = Postgres::new(Settings { data_dir: data_dir.clone(), ..Settings::default() });
         postgres.set_identity(&json!({})).await.unwrap();
-        assert!(matches!(WRITE_QUEUE.lock().await.get(&path), Some(Some(_))));
+        assert_ne!(inode(), before, "equal contents do not show that the file is durable");
         fs::remove_dir_all(&data_dir).unwrap();
-    }
-
-    #[tokio::test(flavor = "current_thread")]
-    async fn creating_empty_files_keeps_existing_content() {
-        let directory = std::env::temp_dir().join(format!("primacy-empty-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join("2"), "full").unwrap();
-        create_empty(directory.clone(), ["1", "2"].map(String::from).to_vec()).await.unwrap();
-        let length = |name: &str| fs::metadata(directory.join(name)).unwrap().len();
-        assert_eq!((length("1"), length("2")), (0, 4));
-        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]

@@ -8,7 +8,6 @@ pub(crate) mod hostaddr;
 pub mod layout;
 pub(crate) mod parser;
 pub(crate) mod password;
-pub mod permissions;
 pub mod programs;
 pub(crate) mod progress;
 pub(crate) mod quoting;

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::lsn::parse_lsn;
-use std::fs;
+use primacy_os::proc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -112,20 +112,16 @@ impl ProgressTracker {
     /// changes no counter, and a retry would wait for the same disk. After the last byte, `pg_basebackup`
     /// waits for its child to write the WAL.
     pub(crate) fn observe(&mut self, pid: u32) {
-        let read =
-            |pid: &str, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        let parent = pid.to_string();
         let is_copied = self.progress.total_bytes == Some(self.progress.done_bytes);
-        let children = if is_copied { read(&parent, &format!("task/{pid}/children")) } else { String::new() };
-        let waits_for_disk =
-            |pid| read(pid, "stat").rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('D'));
+        let children = if is_copied { proc::children(pid).unwrap_or_default() } else { Vec::new() };
+        let waits_for_disk = |pid: &u32| proc::state(*pid) == Some('D');
         if self.keep_alive.0.swap(false, Ordering::Relaxed)
-            || children.split_whitespace().chain([parent.as_str()]).any(waits_for_disk)
+            || children.iter().chain([&pid]).any(waits_for_disk)
         {
             self.last_progress = Instant::now();
         }
-        let written: String = children.split_whitespace().map(|child| read(child, "io")).collect();
-        self.record_sample(process_counters(pid).map(|own| own + &written));
+        let written: Vec<_> = children.into_iter().map(proc::io).collect();
+        self.record_sample(process_counters(pid).map(|own| format!("{own} {written:?}")));
     }
 
     /// Fails if the operation has made no progress for the stall timeout.
@@ -152,12 +148,9 @@ fn lock(shared: &Mutex<Option<Progress>>) -> MutexGuard<'_, Option<Progress>> {
 /// The I/O counters and CPU time of a process, as text to compare. They do not change while the process is
 /// blocked.
 pub(crate) fn process_counters(pid: u32) -> Option<String> {
-    let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name may contain spaces, so count from its end: user and system time are fields 14 and 15.
-    let (_, words) = stat.rsplit_once(')')?;
-    let times: Vec<&str> = words.split_whitespace().skip(11).take(2).collect();
-    Some(format!("{io}{}", times.join(" ")))
+    let io = proc::io(pid)?;
+    let stat = proc::stat(pid).ok()?;
+    Some(format!("{io:?} {} {}", stat.utime, stat.stime))
 }
 
 /// Parses a progress line of `pg_basebackup` or `pg_rewind` into bytes copied and total bytes.
@@ -236,7 +229,7 @@ mod tests {
     fn counters_of_an_active_process_change() {
         let me = std::process::id();
         let before = process_counters(me).unwrap();
-        fs::read("/proc/self/status").unwrap();
+        proc::status(me).unwrap();
         assert_ne!(process_counters(me).unwrap(), before);
         assert_eq!(process_counters(u32::MAX), None);
     }

@@ -176,7 +176,7 @@ fn a_partly_streamed_first_segment_of_a_timeline_does_not_prevent_promotion() {
             partial[8192..].fill(0);
             std::fs::write(wal.join(format!("00000002{}", &segment[8..])), partial).unwrap();
             let history = format!("1\t{fork}\tpromoted\n");
-            primacy_postgres::files::replace(&wal.join("00000002.history"), history.as_bytes()).unwrap();
+            primacy_os::files::replace(&wal.join("00000002.history"), history.as_bytes()).unwrap();
             let deadline = promptly();
             while !std::fs::read_to_string(b.postgres.log_path())
                 .unwrap()

@@ -6,7 +6,6 @@ use primacy_member::settings::Settings;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;
-use std::path::Path;
 
 pub(super) fn check_rest(settings: &Settings) -> anyhow::Result<()> {
     let listen = &settings.rest.listen;
@@ -61,26 +60,11 @@ fn check(
 
 /// Whether the process has a listening socket on this TCP port.
 fn listens(pid: u32, port: u16) -> bool {
-    const LISTEN: &str = "0A";
-    let descriptors = match fs::read_dir(format!("/proc/{pid}/fd")) {
-        Ok(descriptors) => descriptors,
+    match primacy_os::network::sockets_of(pid) {
+        Ok(sockets) => sockets.iter().any(|socket| socket.is_listening && socket.port == port),
         // The process exists, but has capabilities or a group that hide its descriptors.
-        Err(error) => return error.kind() == ErrorKind::PermissionDenied,
-    };
-    let open: Vec<_> = descriptors.flatten().map(|entry| fs::read_link(entry.path())).collect();
-    let is_open = |inode: &str| {
-        open.iter().any(|target| match target {
-            Ok(target) => target == Path::new(&format!("socket:[{inode}]")),
-            Err(error) => error.kind() == ErrorKind::PermissionDenied,
-        })
-    };
-    let tables =
-        ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default());
-    tables.iter().flat_map(|table| table.lines()).any(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else { return false };
-        local.ends_with(&format!(":{port:04X}")) && is_open(inode)
-    })
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    }
 }
 
 #[cfg(test)]

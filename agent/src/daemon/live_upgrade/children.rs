@@ -1,34 +1,24 @@
 //! The agent's child processes. They outlive the program that started them, and the new program does not know
 //! them.
 
+use primacy_os::proc::{self, Stat};
 use rustix::process::{Pid, WaitOptions, waitpid};
-use std::fs;
-
-fn children() -> Vec<i32> {
-    let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let lists: String =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    lists.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
-}
 
 /// The name of a program that the agent is running, such as a callback or `pg_rewind`. Daemons such as etcd
 /// do not count.
 pub(super) fn running_program() -> Option<String> {
-    children()
-        .into_iter()
-        .find_map(|pid| program(pid, &fs::read_to_string(format!("/proc/{pid}/stat")).ok()?))
+    let mut children = proc::own_children().into_iter().filter_map(|pid| proc::stat(pid).ok());
+    children.find(is_running_program).map(|stat| stat.comm)
 }
 
-/// The name in a line of `proc_pid_stat(5)`, unless the process has exited or leads its own session.
-fn program(pid: i32, stat: &str) -> Option<String> {
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split(' ').collect();
-    (*fields.first()? != "Z" && fields.get(3)?.parse() != Ok(pid)).then(|| name.to_owned())
+/// A daemon leads its own session.
+fn is_running_program(stat: &Stat) -> bool {
+    stat.state != 'Z' && stat.session != stat.pid
 }
 
 /// Reaps each child of the previous program when it exits. Call this before starting any process.
 pub(super) fn reap_inherited() {
-    for pid in children().into_iter().filter_map(Pid::from_raw) {
+    for pid in proc::own_children().into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
         let reap =
             move || while matches!(waitpid(Some(pid), WaitOptions::empty()), Err(rustix::io::Errno::INTR)) {};
         // Without the thread, the child only stays listed as a zombie.
@@ -38,12 +28,18 @@ pub(super) fn reap_inherited() {
 
 #[cfg(test)]
 mod tests {
-    use super::program;
+    use super::*;
 
     #[test]
     fn daemons_and_zombies_do_not_delay_an_upgrade() {
-        assert_eq!(program(7, "7 (move (vip) 1) S 3 7 3 0").as_deref(), Some("move (vip) 1"));
-        assert_eq!(program(7, "7 (etcd) S 3 7 7 0"), None);
-        assert_eq!(program(7, "7 (sh) Z 3 7 3 0"), None);
+        let own = proc::stat(std::process::id()).expect("this process");
+        for (state, session, expected) in
+            [('S', own.pid + 1, true), ('S', own.pid, false), ('Z', own.pid + 1, false)]
+        {
+            let mut stat = own.clone();
+            stat.state = state;
+            stat.session = session;
+            assert_eq!(is_running_program(&stat), expected);
+        }
     }
 }

@@ -305,7 +305,7 @@ impl<B: Backend> Publisher<B> {
             let key = self.client.paths().note(name);
             let stored = self.directory.get().notes.get(name).cloned();
             if let Some(Err(newer)) =
-                stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
+                stored.as_ref().map(|note| primacy_os::format::check(note.to_string().as_bytes()))
             {
                 tracing::warn!("not updating {key}: {newer}");
             } else if stored.as_ref() != Some(value) {

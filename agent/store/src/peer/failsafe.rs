@@ -11,7 +11,7 @@ use primacy_core::policy::retry::FAILSAFE_OFFSETS;
 use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Span};
 use primacy_member::host::clock::duration;
 use primacy_member::settings::Endpoint;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use tokio::time::timeout;

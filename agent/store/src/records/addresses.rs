@@ -8,7 +8,7 @@ use primacy_core::store::View;
 use primacy_member::host::directories::locate_run_dir;
 use primacy_member::settings::{Address, Settings};
 use primacy_member::status::routing::MemberUrls;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 
 use super::dynamic_config::read_copy;
 use primacy_member::settings::{Settings, Source};
-use primacy_postgres::files;
+use primacy_os::files;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

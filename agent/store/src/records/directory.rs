@@ -254,7 +254,7 @@ impl Contents {
     /// Records a member's report. An invalid value counts as absent, except that of the procedure.
     pub fn update_note(&mut self, name: &str, value: &[u8]) {
         if name == PROCEDURE_NOTE {
-            let record = primacy_postgres::format::decode(value).unwrap_or(Value::Null);
+            let record = primacy_os::format::decode(value).unwrap_or(Value::Null);
             self.notes.insert(name.to_owned(), record);
             return;
         }

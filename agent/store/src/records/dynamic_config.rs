@@ -4,7 +4,7 @@
 
 use crate::backend::{Backend, Entry, StoreError, Write};
 use primacy_member::settings::{Section, patch, pause};
-use primacy_postgres::files;
+use primacy_os::files;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::{node, split};
 use crate::backend::{Backend, StoreError, Write};
 use primacy_core::store::View;
 use primacy_member::status::Notes;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use primacy_core::store::{Initialize, Key, Leader, Record, Versioned, View};
 use primacy_core::{Epoch, Incarnation, Name, Revision, SystemId};
 use primacy_core::{Span, Time};
 use primacy_member::host::clock::now;
-use primacy_postgres::format;
+use primacy_os::format;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -9,7 +9,7 @@
 use super::hosts::{REQUEST_TIMEOUT, write};
 use crate::backend::{Backend, StoreError};
 use primacy_member::host::secret;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 
 /// The key, below `primacy/`.

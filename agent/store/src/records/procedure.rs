@@ -7,7 +7,7 @@ use primacy_core::policy::procedure::{Goal, Procedure};
 use primacy_core::store::{Record, Txn};
 use primacy_member::host::clock::calendar_now;
 use primacy_member::status::elections::{self, Election};
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::Deserialize as _;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::backend::{Backend, StoreError, Write};
 use primacy_core::{Epoch, Position, SystemId};
 use primacy_member::settings::Section;
 use primacy_member::status::Notes;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

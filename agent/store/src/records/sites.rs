@@ -8,7 +8,7 @@ use primacy_core::Name;
 use primacy_core::policy::sites::Sites;
 use primacy_core::store::Target;
 use primacy_member::settings::Settings;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

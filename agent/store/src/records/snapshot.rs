@@ -7,7 +7,7 @@ use crate::backend::{Backend, Entry, StoreError, Write};
 use crate::paths::{Meaning, Paths};
 use primacy_core::Lsn;
 use primacy_core::store::{Key, Record, View};
-use primacy_postgres::format;
+use primacy_os::format;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

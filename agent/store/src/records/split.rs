@@ -5,7 +5,7 @@
 
 use crate::backend::{Backend, StoreError, Write};
 use primacy_member::status::Notes;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde_json::json;
 use std::time::Duration;
 

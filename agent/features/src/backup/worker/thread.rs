@@ -7,11 +7,12 @@ use crate::handles::Handles;
 use anyhow::Context as _;
 use primacy_member::host::tasks::{Permanent, try_blocking};
 use primacy_member::settings::{Settings, Source};
+use primacy_os::runtime;
 use primacy_postgres::Postgres;
 use primacy_store::backend::Backend as _;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -101,29 +102,18 @@ async fn start_thread(
 ) -> anyhow::Result<()> {
     let sessions = Handle::current();
     let (report, started) = oneshot::channel();
-    let thread = move || {
+    let work = async move || {
         let _permanent = Permanent::here();
-        match connect(agent) {
-            Ok((runtime, agent)) => {
+        match agent.client.reconnect() {
+            Ok(client) => {
                 let _ = report.send(Ok(()));
-                runtime.block_on(run(agent, postgres, sessions, configured, own_report));
+                run(Handles { client, ..agent }, postgres, sessions, configured, own_report).await;
             }
-            Err(error) => {
-                let _ = report.send(Err(error));
-            }
+            Err(error) => drop(report.send(Err(error))),
         }
     };
-    std::thread::Builder::new()
-        .name("backup".to_owned())
-        .spawn(thread)
-        .context("could not start a thread")?;
-    started.await?
-}
-
-fn connect(agent: Handles) -> anyhow::Result<(tokio::runtime::Runtime, Handles)> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let client = runtime.block_on(async { agent.client.reconnect() })?;
-    Ok((runtime, Handles { client, ..agent }))
+    runtime::spawn_thread("backup", work).context("could not start a thread")?;
+    Ok(started.await??)
 }
 
 #[cfg(test)]

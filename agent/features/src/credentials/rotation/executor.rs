@@ -12,10 +12,11 @@ use primacy_instance::reload_postgres;
 use primacy_member::settings::live::LiveSettings;
 use primacy_member::settings::{Passwords, Pki, Settings, Source};
 use primacy_member::status::StatusHandle;
+use primacy_os::runtime;
 use primacy_postgres::{Instant, Postgres};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 /// The time limit for a reload of the agent, and for new passwords to reach the catalog.
@@ -75,11 +76,7 @@ impl Rotator {
             state.secrets = step.secrets.clone();
             state.recipients.clear();
         } else if stage != Stage::Committed {
-            Builder::new_current_thread().enable_all().build()?.block_on(self.apply(
-                &pki,
-                &state.secrets,
-                &step,
-            ))?;
+            runtime::block_on(self.apply(&pki, &state.secrets, &step))??;
         }
         if stage == Stage::Done {
             state.secrets = Secrets::default();

@@ -5,8 +5,8 @@ use super::state::NewAuthority;
 use crate::credentials::pki::{CA_CERTIFICATE, CA_KEY, Certificate, Pin};
 use anyhow::ensure;
 use primacy_member::settings::{Passwords, Settings};
+use primacy_os::format;
 use primacy_os::text_files::{self, PRIVATE, PUBLIC};
-use primacy_postgres::format;
 use std::path::{Path, PathBuf};
 
 /// Adds the new CA, signs with it, or removes the old one. Other certificates in `ca.crt` stay.

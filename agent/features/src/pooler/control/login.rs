@@ -8,6 +8,7 @@ use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, Scr
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use primacy_member::settings::{Address, PgBouncer};
+use primacy_os::runtime;
 use primacy_tls::{Client, Files, ServerVerification};
 use std::path::Path;
 use std::time::Duration;
@@ -24,14 +25,7 @@ pub(crate) const ADMIN_DATABASE: &str = "pgbouncer";
 pub(crate) async fn on_own_thread<T: Send + 'static>(
     work: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    let thread = primacy_os::spawn_blocking(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let result = runtime.block_on(work());
-        // Do not wait for a name lookup.
-        runtime.shutdown_background();
-        Ok(result)
-    });
-    thread.await?
+    Ok(primacy_os::spawn_blocking(|| runtime::block_on(work())).await??)
 }
 
 /// Connects and logs in to the admin console.

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use primacy_member::settings::PgBouncer;
 use primacy_member::settings::live::LiveSettings;
 use primacy_member::status::StatusHandle;
+use primacy_os::runtime;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -43,24 +44,14 @@ fn first_reports(settings: &PgBouncer) -> Reports {
 
 /// Starts the thread. It runs until the sender of `stopped` is dropped, and then drops `alive`.
 fn start(shared: Shared, stopped: oneshot::Receiver<()>, alive: oneshot::Sender<()>) -> std::io::Result<()> {
-    let thread = move || {
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                return tracing::error!(%error, "could not start the runtime that controls PgBouncer");
-            }
-        };
-        runtime.block_on(async {
-            let tasks = shared.settings.hosts.iter().map(|address| Task::new(&shared, address).run());
-            tokio::select! {
-                _ = stopped => {}
-                _ = join_all(tasks) => {}
-                () = shared.watch_member() => {}
-            }
-        });
-        // Do not wait for a name lookup.
-        runtime.shutdown_background();
+    let work = async move || {
+        let tasks = shared.settings.hosts.iter().map(|address| Task::new(&shared, address).run());
+        tokio::select! {
+            _ = stopped => {}
+            _ = join_all(tasks) => {}
+            () = shared.watch_member() => {}
+        }
         drop(alive);
     };
-    std::thread::Builder::new().name("pgbouncer".to_owned()).spawn(thread).map(drop)
+    runtime::spawn_thread("pgbouncer", work).map(drop)
 }

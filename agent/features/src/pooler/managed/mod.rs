@@ -31,6 +31,7 @@ use crate::routing::discovery::Destinations;
 use anyhow::Context as _;
 use primacy_member::settings::live::LiveSettings;
 use primacy_member::settings::{Address, PoolerSettings, Settings};
+use primacy_os::runtime;
 use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 
@@ -53,21 +54,16 @@ impl Pooler {
         let temporary = Directory::create().context("could not create a directory for PgBouncer")?;
         let state =
             Arc::new(State::new(settings, server, live, destinations, Directory::at(temporary.path()))?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (alive, ended) = oneshot::channel();
         let shared = Arc::clone(&state);
-        let thread = move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    () = process::supervise(&shared) => {}
-                    never = leader::follow(&shared) => match never {},
-                    never = leader::follow_route(&shared) => match never {},
-                }
-            });
-            runtime.shutdown_background();
+        runtime::spawn_thread("pooler", async move || {
+            tokio::select! {
+                () = process::supervise(&shared) => {}
+                never = leader::follow(&shared) => match never {},
+                never = leader::follow_route(&shared) => match never {},
+            }
             drop(alive);
-        };
-        std::thread::Builder::new().name("pooler".to_owned()).spawn(thread)?;
+        })?;
         Ok(Pooler { state, ended, _directory: temporary })
     }
 

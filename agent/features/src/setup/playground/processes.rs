@@ -3,6 +3,7 @@
 
 use anyhow::Context as _;
 use primacy_member::host::account::Account;
+use primacy_os::proc;
 use primacy_os::text_files;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
@@ -121,15 +122,11 @@ impl Agents {
 
 /// The descendants of this process, with their program names.
 fn descendants() -> Vec<(Pid, String)> {
-    let parse = |stat: String| {
-        let (pid, rest) = stat.split_once(" (")?;
-        let (program, rest) = rest.rsplit_once(") ")?;
-        let parent = rest.split(' ').nth(1)?;
-        Some((Pid::from_raw(pid.parse().ok()?)?, Pid::from_raw(parent.parse().ok()?)?, program.to_owned()))
+    let parse = |pid: u32| {
+        let stat = proc::stat(pid).ok()?;
+        Some((Pid::from_raw(stat.pid)?, Pid::from_raw(stat.ppid)?, stat.comm))
     };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut all: Vec<_> =
-        entries.filter_map(|entry| parse(fs::read_to_string(entry.path().join("stat")).ok()?)).collect();
+    let mut all: Vec<_> = proc::pids().unwrap_or_default().into_iter().filter_map(parse).collect();
     let mut found = Vec::new();
     let mut parents = vec![getpid()];
     while let Some(next) = parents.pop() {

@@ -7,10 +7,11 @@ use crate::names::{BASE_CONF, BASE_IDENT, FULL_DISK_CONF, PATHS_CONF, SLOTS_CONF
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
 use crate::settings::{DesiredConfig, Settings};
+use crate::util::files;
 use crate::util::parser::assignment;
 use crate::util::quoting::quoted;
-use crate::util::{files, permissions};
 use crate::version::Feature;
+use primacy_os::permissions;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;

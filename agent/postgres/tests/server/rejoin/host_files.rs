@@ -245,6 +245,6 @@ async fn temporary_files_of_the_agent_are_removed() {
     assert_eq!(node.postgres.prune_quarantine(Default::default(), soon()).await.unwrap().odd, [""; 0]);
     node.postgres.remove_unfinished(soon()).await.unwrap();
     // The rename fails, because a directory has that name.
-    primacy_postgres::files::replace(&node.root.join("run"), b"x").unwrap_err();
+    primacy_os::files::replace(&node.root.join("run"), b"x").unwrap_err();
     assert_eq!(sh(&node.root, "ls", ""), "run\n");
 }

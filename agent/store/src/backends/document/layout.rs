@@ -6,7 +6,7 @@ use crate::paths::{Meaning, Paths};
 use primacy_core::Epoch;
 use primacy_core::policy::document::{self, Records};
 use primacy_core::store::Key;
-use primacy_postgres::format;
+use primacy_os::format;
 use serde::{Deserialize, Serialize};
 
 /// Its keys are relative to the cluster's prefix.

@@ -5,7 +5,7 @@
 
 use primacy_etcd::{Client, Endpoint, Instant, Status};
 use primacy_member::host::clock::tick;
-use primacy_postgres::files;
+use primacy_os::files;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::records::directory::Contents;
 use primacy_core::store::View;
 use primacy_etcd::Endpoint;
 use primacy_member::settings::{Address, Settings};
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -9,7 +9,7 @@ use primacy_member::http::Connection;
 use primacy_member::log::rate_limit::LogRateLimiter;
 use primacy_member::settings::{Address, Endpoint, Srv, StoreSettings};
 use primacy_net::NameServers;
-use primacy_postgres::{files, format};
+use primacy_os::{files, format};
 use primacy_tls::ServerVerification;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -129,10 +129,7 @@ async fn save(run_dir: &Path, found: &Found) {
 fn lookup_blocking(srv: &Srv, limit: Duration) -> anyhow::Result<Found> {
     let (sender, receiver) = mpsc::channel();
     let srv = srv.clone();
-    std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let _ = sender.send(runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(lookup(&srv))));
-    })?;
+    primacy_os::runtime::spawn_thread("dns", async move || drop(sender.send(lookup(&srv).await)))?;
     receiver.recv_timeout(limit).map_err(|_| anyhow!("DNS did not respond within {limit:?}"))?
 }
 

@@ -48,10 +48,10 @@ impl Tunnel {
 
 /// Whether this process has the connection from `source` to `target`. Another local user must not act with the client certificate.
 fn is_own(source: SocketAddr, target: SocketAddr) -> bool {
-    let files = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    files.filter_map(|file| file.file_name().to_str()?.parse().ok()).any(|number| {
+    let files = primacy_os::proc::open_files(std::process::id()).unwrap_or_default();
+    files.iter().any(|file| {
         // SAFETY: both calls only read addresses, so a descriptor that was closed or reused meanwhile just does not match.
-        let socket = unsafe { BorrowedFd::borrow_raw(number) };
+        let socket = unsafe { BorrowedFd::borrow_raw(file.fd) };
         rustix::net::getsockname(socket) == Ok(source.into())
             && rustix::net::getpeername(socket) == Ok(Some(target.into()))
     })

@@ -30,7 +30,7 @@ pub fn apply(path: &Path) -> io::Result<()> {
 
 /// Takes from a data directory the permissions with which PostgreSQL refuses to start: write access for the group, and any
 /// access for others. Container runtimes and configuration tools add them.
-pub(crate) fn restrict(data_dir: &Path) {
+pub fn restrict(data_dir: &Path) {
     const FORBIDDEN: u32 = 0o027;
     let Ok(mode) = fs::metadata(data_dir).map(|found| found.permissions().mode() & 0o7777) else { return };
     if mode & FORBIDDEN == 0 {
@@ -49,7 +49,7 @@ pub(crate) fn restrict(data_dir: &Path) {
 }
 
 /// Adds missing group access to the files that an agent has written, for example before the directory was given it.
-pub(crate) fn repair(data_dir: &Path) {
+pub fn repair(data_dir: &Path) {
     if for_file(&data_dir.join("PG_VERSION")) & 0o040 == 0 {
         return;
     }
