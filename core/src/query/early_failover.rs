@@ -45,6 +45,13 @@ pub(crate) fn probe_target(state: &State, now: Time) -> Option<ProbeTarget> {
     }
 }
 
+/// Until when the last heartbeat alone rules out a failover.
+pub(crate) fn heartbeat_lasts_until(state: &State, record: &LeaseRecord) -> Time {
+    let timeout =
+        if is_permitted(state, record) { record.suspect_after } else { lease::leader_timeout(state, record) };
+    state.store.changed_at() + timeout
+}
+
 /// Whether this standby can be sure that the leader has not been replaced.
 pub(crate) fn is_leader_current(state: &State, now: Time) -> bool {
     let needs_this_member = |quorum: &Quorum| {
@@ -55,15 +62,10 @@ pub(crate) fn is_leader_current(state: &State, now: Time) -> bool {
         && state.store.quorum().is_some_and(needs_this_member);
     blocks_election
         || state.store.lease_record().is_some_and(|record| {
-            let timeout = if is_permitted(state, record) {
-                record.suspect_after
-            } else {
-                lease::leader_timeout(state, record)
-            };
             // An agent that has lost its lease still answers probes.
             let probed_until = (state.election.leader_reached() + Span(record.suspect_after.0 / 2))
                 .min(lease::expiry(state, record));
-            now < (state.store.changed_at() + timeout).max(probed_until)
+            now < heartbeat_lasts_until(state, record).max(probed_until)
         })
 }
 

@@ -1,6 +1,6 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
-use super::{lease, lost_wal, procedure, rollback, standby_cluster, startup};
+use super::{early_failover, lease, lost_wal, procedure, rollback, standby_cluster, startup};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
 use crate::protocol::status::{KeptFor, KeptWal};
@@ -127,6 +127,11 @@ pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) ->
     let joins = startup::is_unidentified_copy(state)
         && copied::identify(state.store.view(), state.local.persistent(), data, is_standby, DataDirId(1))
             .is_some();
-    let still_needed = is_reclone_due(state, now) || needs_repair(state, now, data) && !joins;
+    // An early failover does not wait for the lease, and its leader may lack more of this WAL than the operation reports.
+    let record = state.store.lease_record();
+    let is_confirmed =
+        record.is_some_and(|record| now < early_failover::heartbeat_lasts_until(state, record));
+    let is_diverged = needs_repair(state, now, data) && is_confirmed;
+    let still_needed = is_reclone_due(state, now) || is_diverged && !joins;
     startup::lost_bootstrap(state) || (still_needed && divergence(state) == operation.left)
 }

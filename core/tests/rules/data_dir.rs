@@ -617,6 +617,20 @@ fn older_state_on_disk_does_not_overwrite_memory() {
 }
 
 #[test]
+fn quarantine_is_called_off_once_an_early_failover_is_possible() {
+    let mut store = store_led_by_a(2);
+    let suspect_after = ms(900);
+    write(&mut store, [Record::Lease(LeaseRecord { suspect_after, ..lease_record(2, "a") })]);
+    let mut record = quorum_record(2, "a", &["b", "c"]);
+    record.quorum.acks = 1;
+    write(&mut store, [Record::Quorum(record)]);
+    let mut b = standby_without_rewind(persistent_state("b", &[1]), store, stopped(at(1, 101)));
+    let operation = b.take_operation().operation;
+    assert!(b.node.may_quarantine(&operation, b.now + suspect_after - ms(1)));
+    assert!(!b.node.may_quarantine(&operation, b.now + suspect_after));
+}
+
+#[test]
 fn quarantine_requires_live_leader() {
     let mut b = standby_without_rewind(persistent_state("b", &[1]), store_led_by_a(2), stopped(at(1, 101)));
     let operation = b.take_operation().operation;
