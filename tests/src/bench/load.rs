@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::cluster::Cluster;
@@ -23,9 +23,8 @@ pub(crate) fn create_role(cluster: &Cluster) -> Result<()> {
 
 /// Creates pgbench's tables.
 pub(crate) fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
-    let (address, scale) = (wait_caught_up(cluster)?.address(), scale.to_string());
-    let pgbench = ["pgbench", "-iq", "-I", "dtGvp", "-s", &scale, "-h", &address, "-U", ROLE, "postgres"];
-    cluster.client().spawn(&pgbench)?.wait(3_600)?.checked().context("pgbench -i").map(drop)
+    let conninfo = format!("host={} user={ROLE} dbname=postgres", wait_caught_up(cluster)?.address());
+    crate::cluster::pgbench::create_tables(&cluster.client(), &conninfo, scale)
 }
 
 /// Starts pgbench on the client host, against `host`.

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Tool};
-use super::procedures::upgrade::replace_agent;
+use super::procedures::deployment::replace_agent;
 use crate::lab::backup::Archive;
 use crate::lab::shell::wait_until;
 use crate::system::released;

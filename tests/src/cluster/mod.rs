@@ -5,6 +5,8 @@
 
 pub mod member_config;
 mod node;
+#[cfg(feature = "full")]
+pub(crate) mod pgbench;
 pub(crate) mod size;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,9 +1,10 @@
 //! Takes over real Patroni clusters under load, without restarting PostgreSQL.
 
+use crate::cluster::pgbench::ROWS;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::load::{self, Load, ROWS, query};
+use super::load::{self, Load, query};
 use super::patroni::Patroni;
 use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::{CLIENT, Rule, SUBNET};

@@ -1,5 +1,6 @@
 //! Crashes, failovers and configuration mistakes behind PgBouncer.
 
+use crate::cluster::pgbench;
 use std::fs;
 
 use anyhow::{Result, ensure};
@@ -137,7 +138,7 @@ pub(super) fn mistakes(cluster: &Cluster) -> Result<()> {
 pub(crate) fn unprepared_candidate(cluster: &Cluster) -> Result<()> {
     let ([first, second], pooler) = start(cluster, json!({ "drain_timeout": 20 }))?;
     cluster.wait_electable(&[&second])?;
-    first.run(&["pgbench", "-iq", "-I", "dtGp"])?;
+    pgbench::create_tables(&first, "", 1)?;
     let load = pooler.pgbench("-c 4 -R 100")?;
     let refused = |reason: &str| {
         for words in [&["switchover", "--force"][..], &["switchover", "--force", "--candidate=h2"]] {

@@ -1,11 +1,12 @@
 //! Planned role changes behind PgBouncer.
 
+use crate::cluster::pgbench::{self, Pgbench, ROWS};
 use std::fs;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::pooler::{Pgbench, Pooler, ROWS, section, write_member_files};
+use super::pooler::{Pooler, section, write_member_files};
 use super::{long_transaction, spawn_switchover, start};
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::network::{CLIENT, NODES};
@@ -17,7 +18,7 @@ fn long_timeouts() -> serde_json::Value {
 }
 
 fn create_tables(primary: &Node) -> Result<()> {
-    primary.run(&["pgbench", "-iq", "-I", "dtGp"]).map(drop)
+    pgbench::create_tables(primary, "", 1)
 }
 
 /// Waits until the cluster is healthy and the clients have committed on its primary, which is returned.

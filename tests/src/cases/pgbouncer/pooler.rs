@@ -1,9 +1,10 @@
-//! A real PgBouncer on a lab host, configured as in `docs/operations/pgbouncer.md`, and pgbench through it.
+//! A real PgBouncer on a lab host, configured as in `docs/operations/pgbouncer.md`.
 
+use crate::cluster::pgbench::Pgbench;
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::cases::harness::{Job, Shell, TIMEOUT, wait_until};
@@ -12,9 +13,6 @@ use crate::system::paths;
 
 /// The password of the admin user `primacy`.
 pub(super) const PASSWORD: &str = "lab 'pool' $ecret";
-
-/// Each transaction of pgbench inserts one row into this table.
-pub(crate) const ROWS: &str = "SELECT count(*) FROM pgbench_history";
 
 /// A name that needs quoting in every command.
 const CONFIG_DIR: &str = "member's files";
@@ -129,36 +127,6 @@ impl Pooler {
 
     /// Starts pgbench's default script.
     pub(crate) fn pgbench(&self, options: &str) -> Result<Pgbench> {
-        let pid_file = format!("pgbench{}.pid", options.replace(' ', ""));
-        let script = format!("echo $$ > {pid_file}; exec pgbench -n -T 3600 {options} \"$0\"");
-        let job = self.shell.spawn(&["sh", "-c", &script, &self.conninfo("postgres")])?;
-        Ok(Pgbench { shell: self.shell.clone(), pid_file, job })
-    }
-}
-
-/// A running pgbench.
-pub(crate) struct Pgbench {
-    shell: Shell,
-    pid_file: String,
-    job: Job,
-}
-
-impl Pgbench {
-    /// Fails if a client has had an error.
-    pub(crate) fn check(&mut self) -> Result<()> {
-        let text = self.job.text();
-        ensure!(self.job.is_running() && !text.contains("error"), "pgbench failed: {text}");
-        Ok(())
-    }
-
-    /// Ends the run, and returns the number of transactions. Fails if one of them has failed.
-    pub(crate) fn finish(mut self) -> Result<u64> {
-        self.check()?;
-        // pgbench's own timer ends a run with this signal.
-        self.shell.sh(&format!("kill -ALRM $(cat {})", self.pid_file))?;
-        let report = self.job.wait(TIMEOUT)?.checked().context("pgbench failed")?;
-        let count =
-            report.lines().find_map(|line| line.strip_prefix("number of transactions actually processed: "));
-        Ok(count.with_context(|| format!("no result from pgbench: {report}"))?.parse()?)
+        Pgbench::start(&self.shell, &self.conninfo("postgres"), options)
     }
 }

@@ -196,3 +196,14 @@ pub(crate) fn as_root(cluster: &Cluster, node: &Node, words: &[&str]) -> Result<
         text: String::from_utf8_lossy(&output.stderr).into_owned(),
     })
 }
+
+/// A live upgrade to the tested agent, or a live downgrade to `executable`.
+pub(crate) fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
+    let before = node.processes()?;
+    executable.map_or_else(|| node.install_tested_agent(), |it| node.install_agent(it))?;
+    let output = node.cli(&["upgrade"])?.checked()?;
+    let after = node.processes()?;
+    ensure!(!output.contains("nothing to upgrade"), "{output}");
+    ensure!((before.postmaster, before.etcd) == (after.postmaster, after.etcd), "a server was restarted");
+    Ok(())
+}

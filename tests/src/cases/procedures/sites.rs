@@ -365,7 +365,7 @@ pub(crate) fn upgrade(cluster: &Cluster) -> Result<()> {
     Sites::demote(a, &[west])?.checked()?;
     cli(west, &["promote-cluster", "--force"])?;
     sites.check(&Rows::new())?;
-    [a, b, west].into_iter().try_for_each(|node| super::upgrade::replace_agent(node, None))?;
+    [a, b, west].into_iter().try_for_each(|node| super::deployment::replace_agent(node, None))?;
     west.stop()?;
     west.start()?;
     sites.check(&Rows::new())?;

@@ -1,5 +1,6 @@
 //! Upgrades a cluster that a released agent has created with `init`.
 
+use super::deployment::replace_agent;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -65,17 +66,6 @@ pub(crate) fn from_release(cluster: &Cluster) -> Result<()> {
     replace_agent(&leader, Some(&old))?;
     drop(client);
     site.check(&[&a, &b, &c], &Rows::new())
-}
-
-/// A live upgrade to the tested agent, or a live downgrade to `executable`.
-pub(in crate::cases) fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
-    let before = node.processes()?;
-    executable.map_or_else(|| node.install_tested_agent(), |it| node.install_agent(it))?;
-    let output = node.cli(&["upgrade"])?.checked()?;
-    let after = node.processes()?;
-    ensure!(!output.contains("nothing to upgrade"), "{output}");
-    ensure!((before.postmaster, before.etcd) == (after.postmaster, after.etcd), "a server was restarted");
-    Ok(())
 }
 
 fn wait_slot(nodes: &[&Node], condition: &str) -> Result<()> {

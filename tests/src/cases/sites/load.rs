@@ -1,5 +1,6 @@
 //! pgbench, and one writer for each member that records which member acknowledges commits when.
 
+use crate::cluster::pgbench;
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -48,7 +49,7 @@ impl Load {
         primary.sql(SCHEMA)?;
         let addresses: Vec<String> = members.iter().map(|node| node.host.address()).collect();
         let all = format!("host={} target_session_attrs=read-write {OPTIONS}", addresses.join(","));
-        client.run(&["pgbench", "-iq", "-s", "4", "-I", "dtGp", &all])?;
+        pgbench::create_tables(&client, &all, 4)?;
         let mut jobs = vec![client.spawn(&["sh", "-c", PGBENCH, &all])?];
         for (node, address) in members.iter().zip(addresses) {
             jobs.push(client.spawn(&[

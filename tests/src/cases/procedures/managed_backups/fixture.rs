@@ -1,5 +1,6 @@
 //! A cluster from `init` and `join`, its repositories, and the commands that the cases share.
 
+use crate::cluster::pgbench;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -225,7 +226,5 @@ pub(crate) fn application(nodes: &[&Node]) -> String {
 /// Creates pgbench's tables for the role `app`.
 pub(crate) fn create_pgbench(client: &Shell, primary: &Node, scale: u32) -> Result<()> {
     primary.sql("GRANT ALL ON SCHEMA public TO app")?;
-    let job =
-        client.spawn(&["pgbench", "-iq", "-IdtGvp", &format!("-s{scale}"), &application(&[primary])])?;
-    job.wait(1_800)?.checked().map(drop)
+    pgbench::create_tables(client, &application(&[primary]), scale)
 }

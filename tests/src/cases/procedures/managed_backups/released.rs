@@ -5,9 +5,9 @@ use anyhow::{Context, Result, ensure};
 use super::fixture::{self, Copy, Repository, types, wait_finding};
 use super::whole_cluster::{check, moment, spawn_accept};
 use crate::cases::harness::{Cluster, Node, TIMEOUT};
+use crate::cases::procedures::deployment::replace_agent;
 use crate::cases::procedures::hosts::stop_with_etcd;
 use crate::cases::procedures::ledger::Rows;
-use crate::cases::procedures::upgrade::replace_agent;
 use crate::system::released;
 
 pub(super) fn upgrade(cluster: &Cluster) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Compares the commands with pgBackRest and PostgreSQL run directly, with the same options. It prints the times, and asserts only
 //! the results.
 
+use crate::cluster::pgbench::ROWS;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +11,6 @@ use crate::cases::harness::{Cluster, Node};
 
 const RUNS: usize = 3;
 const PGBACKREST: &str = "pgbackrest --config=$HOME/data.run/pgbackrest.primacy.conf --stanza=main";
-const HISTORY: &str = "SELECT count(*) FROM pgbench_history";
 
 fn timed<T>(seconds: &mut Vec<f64>, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let began = Instant::now();
@@ -44,10 +44,10 @@ pub(super) fn compare(cluster: &Cluster) -> Result<()> {
             timed(&mut backup, || a.cli(&["backup", "run", "--full"])?.checked())?;
         }
         client.run(&["pgbench", "-n", "-c2", "-T10", &fixture::application(&[&a])])?;
-        let (time, rows) = (now(&a)?, a.sql(HISTORY)?);
+        let (time, rows) = (now(&a)?, a.sql(ROWS)?);
         for _ in 0..RUNS {
             let copy = timed(&mut restore, || Copy::restore(&a, &[&time]))?;
-            ensure!(copy.sql(HISTORY)? == rows, "the copy has other rows");
+            ensure!(copy.sql(ROWS)? == rows, "the copy has other rows");
             copy.discard()?;
             timed(&mut direct_restore, || restore_directly(&a, &time))?;
             a.sh("pg_ctl stop -D direct -m immediate; rm -r direct")?;

@@ -1,5 +1,6 @@
 //! Upgrades that succeed while clients write.
 
+use crate::cluster::pgbench::{self, ROWS};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
@@ -32,8 +33,6 @@ const OBJECTS: [&str; 10] = [
 const CONTENTS: &str = "SELECT (SELECT sum(hashtext(x::text)) FROM mixed x), (SELECT sum(abalance) FROM pgbench_accounts), lo_get(7), \
                         (SELECT count(*) FROM mixed WHERE left(t, 8) LIKE '%abc%')";
 
-const TRANSACTIONS: &str = "SELECT count(*) FROM pgbench_history";
-
 /// Two members, whose clients wait in PgBouncer, and in the proxy for longer than its `hold_timeout`.
 pub(super) fn briefly(cluster: &Cluster) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
@@ -42,7 +41,7 @@ pub(super) fn briefly(cluster: &Cluster) -> Result<()> {
     cluster.configure(json!({"proxy": {"read_write": "127.0.0.1:5000", "hold_timeout": 2}}));
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;
-    a.run(&["pgbench", "-iq", "-I", "dtGp"])?;
+    pgbench::create_tables(a, "", 1)?;
     nodes.iter().try_for_each(add_earlier_quarantine)?;
     pooler.wait_serves(a.host)?;
     let (load, command) = (pooler.pgbench("-c 2 -R 20")?, spawn(b, &["--force", "--no-rehearsal"])?);
@@ -66,10 +65,7 @@ pub(super) fn briefly(cluster: &Cluster) -> Result<()> {
     ensure!(history.contains("| upgrade "), "{history}");
     refused(a.cli(&["upgrade-postgres", "--delete-old", "--force"])?, "pass --without-backup")?;
     delete_old_directories(&nodes, &printed, &["--without-backup"])?;
-    ensure!(
-        a.sql(TRANSACTIONS)? == transactions.to_string(),
-        "pgbench has counted {transactions} transactions"
-    );
+    ensure!(a.sql(ROWS)? == transactions.to_string(), "pgbench has counted {transactions} transactions");
     Ok(())
 }
 
@@ -103,7 +99,7 @@ pub(super) fn completely(cluster: &Cluster) -> Result<()> {
     );
     ensure!(check(cluster, &ledger, &nodes, NEW)? == *a, "another member leads");
     ensure!(
-        a.sql(TRANSACTIONS)? == transactions.to_string() && a.sql(CONTENTS)?.starts_with(&mixed),
+        a.sql(ROWS)? == transactions.to_string() && a.sql(CONTENTS)?.starts_with(&mixed),
         "rows are missing"
     );
     let kept = "SELECT nextval('counter'), current_setting('temp_buffers'), (SELECT count(*) FROM cache), \
