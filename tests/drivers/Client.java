@@ -2,7 +2,7 @@ import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 
-/** The lab's client for pgJDBC: Client MODE QUERY. See tests/src/cases/drivers.rs. */
+/** The lab's client for pgJDBC: Client MODE QUERY. See tests/src/cases/proxy/drivers.rs. */
 final class Client {
     public static void main(String[] arguments) throws SQLException {
         while (arguments[0].equals("follow")) {

@@ -1,4 +1,4 @@
-// The lab's client for node-postgres: client.mjs MODE QUERY. See tests/src/cases/drivers.rs.
+// The lab's client for node-postgres: client.mjs MODE QUERY. See tests/src/cases/proxy/drivers.rs.
 
 import { once } from "node:events";
 import pg from "pg";

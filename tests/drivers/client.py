@@ -1,4 +1,4 @@
-"""The lab's client for psycopg and asyncpg: client.py DRIVER MODE QUERY. See tests/src/cases/drivers.rs."""
+"""The lab's client for psycopg and asyncpg: client.py DRIVER MODE QUERY. See tests/src/cases/proxy/drivers.rs."""
 
 import asyncio
 import os

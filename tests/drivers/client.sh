@@ -1,5 +1,5 @@
 #!/bin/sh
-# The lab's client for libpq: client.sh MODE QUERY. See tests/src/cases/drivers.rs.
+# The lab's client for libpq: client.sh MODE QUERY. See tests/src/cases/proxy/drivers.rs.
 
 while [ "$1" = follow ]; do
     printf '%s\n' '\echo connected' "$2 \\watch 0.01" | psql -XAtqw

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 use primacy_tests::bench;
-use primacy_tests::cases::{self, fence};
+use primacy_tests::cases::{self, fencing::fence};
 use primacy_tests::chaos::interrupt::Interrupt;
 use primacy_tests::chaos::{self, life};
 use primacy_tests::deploy;

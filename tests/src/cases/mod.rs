@@ -1,65 +1,22 @@
-//! Regression cases for the whole agent on real servers: `cargo lab case`. Each area has a file with a `CASES` list.
+//! Regression cases for the whole agent on real servers: `cargo lab case`. Each feature has a folder, and each area in it a `CASES` list.
 
-mod access;
-mod archive;
-mod basics;
-mod clients;
-mod commit_library;
-mod config;
-mod container;
-mod dashboard;
-mod disturbance;
-mod doctor;
-mod drivers;
-mod election;
-mod etcd;
-mod failover_losses;
-mod failover_settings;
-pub mod fence;
-mod formats;
-mod full_disks;
-mod guard;
-mod handover;
+mod agent_upgrade;
+mod api;
+pub(crate) mod backup;
+mod credentials;
+mod failover;
+pub mod fencing;
 pub mod harness;
-mod health;
-mod keys;
-mod large_primary;
-mod live_upgrade;
-mod logs;
+mod instance;
 mod managed_etcd;
-mod managed_etcd_hosts;
-mod managed_etcd_members;
-mod member_name;
-mod migrate;
-mod monitoring;
-mod names;
-pub(crate) mod pgbouncer;
-mod pooler;
-pub(crate) mod procedures;
+mod offline;
+pub(crate) mod pooler;
+mod procedure;
 mod proxy;
-mod proxy_sessions;
-mod reconfigure;
-mod rejoin;
-mod rest_load;
-mod restore;
-mod rolling_restart;
-mod rotation;
-mod routes;
-mod safe_defaults;
+mod runbook;
+mod settings;
 mod setup;
-mod sites;
-mod slot_copies;
-mod slots;
-mod slow_exit;
-mod sql;
-mod stale_routes;
-mod standby_cluster;
-mod standby_queries;
-pub(crate) mod storage;
-mod stores;
-mod synchronous;
-mod topology;
-mod upgrade;
+mod store;
 mod warming;
 
 use std::time::Instant;
@@ -73,66 +30,66 @@ use crate::tally::Tally;
 
 /// All cases, by area.
 pub const AREAS: &[(&str, &[Case])] = &[
-    ("basics", basics::CASES),
-    ("archive", archive::CASES),
-    ("config", config::CASES),
-    ("container", container::CASES),
-    ("dashboard", dashboard::CASES),
-    ("disturbance", disturbance::CASES),
-    ("doctor", doctor::CASES),
-    ("election", election::CASES),
-    ("failover-losses", failover_losses::CASES),
-    ("failover-settings", failover_settings::CASES),
-    ("large-primary", large_primary::CASES),
-    ("etcd", etcd::CASES),
-    ("managed-etcd", managed_etcd::CASES),
-    ("managed-etcd-hosts", managed_etcd_hosts::CASES),
-    ("managed-etcd-members", managed_etcd_members::CASES),
-    ("guard", guard::CASES),
-    ("handover", handover::CASES),
-    ("rejoin", rejoin::CASES),
-    ("topology", topology::CASES),
-    ("slots", slots::CASES),
-    ("slot-copies", slot_copies::CASES),
-    ("restore", restore::CASES),
-    ("procedures", procedures::CASES),
-    ("full-disks", full_disks::CASES),
-    ("security", access::CASES),
-    ("rotation", rotation::CASES),
-    ("backups", procedures::managed_backups::CASES),
-    ("major-upgrades", procedures::upgrade_postgres::CASES),
-    ("standby-cluster", standby_cluster::CASES),
-    ("standby-queries", standby_queries::CASES),
-    ("storage", storage::CASES),
-    ("names", names::CASES),
-    ("stores", stores::CASES),
+    ("basics", failover::basics::CASES),
+    ("live", agent_upgrade::live::CASES),
+    ("upgrade", agent_upgrade::rolling::CASES),
+    ("security", api::access::CASES),
+    ("clients", api::clients::CASES),
+    ("dashboard", api::dashboard::CASES),
+    ("doctor", api::doctor::CASES),
+    ("logs", api::logs::CASES),
+    ("monitoring", api::monitoring::CASES),
+    ("rest-load", api::rest_load::CASES),
+    ("backups", backup::CASES),
+    ("rotation", credentials::CASES),
+    ("commit-library", failover::commit_library::CASES),
+    ("disturbance", failover::disturbance::CASES),
+    ("election", failover::election::CASES),
+    ("failover-losses", failover::failover_losses::CASES),
+    ("failover-settings", failover::failover_settings::CASES),
+    ("handover", failover::handover::CASES),
+    ("health", failover::health::CASES),
+    ("safe-defaults", failover::safe_defaults::CASES),
+    ("sites", failover::sites::CASES),
+    ("sql", failover::sql::CASES),
+    ("standby-queries", failover::standby_queries::CASES),
+    ("synchronous", failover::synchronous::CASES),
+    ("guard", fencing::guard::CASES),
+    ("large-primary", fencing::large_primary::CASES),
+    ("stale-routes", fencing::stale_routes::CASES),
+    ("archive", instance::archive::CASES),
+    ("full-disks", instance::full_disks::CASES),
+    ("rejoin", instance::rejoin::CASES),
+    ("restore", instance::restore::CASES),
+    ("slot-copies", instance::slot_copies::CASES),
+    ("slots", instance::slots::CASES),
+    ("standby-cluster", instance::standby_cluster::CASES),
+    ("storage", instance::storage::CASES),
+    ("topology", instance::topology::CASES),
+    ("managed-etcd-hosts", managed_etcd::hosts::CASES),
+    ("managed-etcd-members", managed_etcd::members::CASES),
+    ("managed-etcd", managed_etcd::operation::CASES),
+    ("migrate", offline::CASES),
+    ("pgbouncer", pooler::control::CASES),
+    ("pooler", pooler::managed::CASES),
+    ("major-upgrades", procedure::major_upgrade::CASES),
+    ("rolling", procedure::rolling_restart::CASES),
+    ("routes", proxy::doctor::CASES),
+    ("drivers", proxy::drivers::CASES),
+    ("proxy", proxy::routing::CASES),
+    ("proxy-sessions", proxy::sessions::CASES),
+    ("procedures", runbook::CASES),
+    ("config", settings::config::CASES),
+    ("keys", settings::keys::CASES),
+    ("reconfigure", settings::reconfigure::CASES),
     ("setup", setup::CASES),
-    ("sql", sql::CASES),
-    ("synchronous", synchronous::CASES),
-    ("commit-library", commit_library::CASES),
-    ("safe-defaults", safe_defaults::CASES),
-    ("member-name", member_name::CASES),
-    ("formats", formats::CASES),
-    ("upgrade", upgrade::CASES),
-    ("live", live_upgrade::CASES),
-    ("rolling", rolling_restart::CASES),
-    ("pgbouncer", pgbouncer::CASES),
-    ("pooler", pooler::CASES),
-    ("sites", sites::CASES),
-    ("monitoring", monitoring::CASES),
-    ("health", health::CASES),
-    ("rest-load", rest_load::CASES),
-    ("reconfigure", reconfigure::CASES),
-    ("keys", keys::CASES),
-    ("clients", clients::CASES),
-    ("proxy", proxy::CASES),
-    ("logs", logs::CASES),
-    ("proxy-sessions", proxy_sessions::CASES),
-    ("drivers", drivers::CASES),
-    ("routes", routes::CASES),
-    ("stale-routes", stale_routes::CASES),
+    ("container", setup::container::CASES),
+    ("etcd", store::etcd::CASES),
+    ("formats", store::formats::CASES),
+    ("member-name", store::member_name::CASES),
+    ("names", store::names::CASES),
+    ("stores", store::stores::CASES),
     ("warming", warming::CASES),
-    ("migrate", migrate::CASES),
 ];
 
 /// The cases selected by names of cases or areas, `quick` or `all`.

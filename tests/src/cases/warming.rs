@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
+use crate::cases::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 
 pub(crate) const CASES: &[Case] = &[Case::full("warm-standbys", warm_standbys)];
 

@@ -7,9 +7,10 @@ use serde_json::json;
 
 use super::restore::FirstBackup;
 use super::soak::Soak;
-use crate::cases::pgbouncer::{self, Pooler};
+use crate::cases::pooler::control;
 use crate::client::Ack;
 use crate::cluster::Cluster;
+use crate::cluster::pgbouncer::Pooler;
 use crate::faults::RECOVERY_TIMEOUT;
 use crate::host::volume::{self, Volume};
 use crate::lab::Lab;
@@ -106,7 +107,7 @@ impl WorkloadOptions {
     /// Adds the options to the agents' configuration files.
     fn configure(&self, cluster: &Cluster, archive: Option<&Archive>, pooler: Option<&Pooler>) {
         if let Some(pooler) = pooler {
-            cluster.configure(pgbouncer::section(&[pooler]));
+            cluster.configure(control::section(&[pooler]));
             // A soak has a subscriber, and five pools of ten connections.
             let parameters = json!({ "wal_level": "logical", "max_connections": 100 });
             cluster.configure(json!({ "postgresql": { "parameters": parameters } }));

@@ -3,10 +3,18 @@
 //! `Cluster::new` starts a lab in which the caller configures and starts the agents. `Cluster::attach` controls a lab that
 //! is already running.
 
+#[cfg(feature = "full")]
+pub(crate) mod deployment;
+#[cfg(feature = "full")]
+pub(crate) mod ledger;
 pub mod member_config;
+#[cfg(feature = "full")]
+pub(crate) mod mounts;
 mod node;
 #[cfg(feature = "full")]
 pub(crate) mod pgbench;
+#[cfg(feature = "full")]
+pub(crate) mod pgbouncer;
 pub(crate) mod size;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

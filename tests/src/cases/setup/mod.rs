@@ -1,13 +1,14 @@
 //! Cases for `primacy init`, `join`, `token`, `setup-proxy` and `playground`, and for certificate renewal.
 
 mod bad_input;
+pub(super) mod container;
 mod lifecycle;
 mod member;
 mod playground;
 mod proxy;
 mod sizing;
 
-use super::harness::Case;
+use crate::cases::harness::Case;
 
 pub(crate) const CASES: &[Case] = &[
     Case::full("init-join-replace", lifecycle::init_join_replace),

@@ -8,8 +8,8 @@ use anyhow::Result;
 use super::hosts::{Command, Ended, Role};
 use super::plan::{Competitor, Fault, FaultKind, Mistake, Step};
 use super::state::Life;
-use crate::cases::storage::mounts::leave_free;
 use crate::cluster::Node;
+use crate::cluster::mounts::leave_free;
 use crate::network::Rule;
 
 impl Life<'_> {

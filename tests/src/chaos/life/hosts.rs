@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::plan::{self, Traits};
-use crate::cases::storage::mounts::{mount_ext4, mount_private};
+use crate::cluster::mounts::{mount_ext4, mount_private};
 use crate::cluster::{Cluster, Node};
 use crate::lab::shell::Job;
 use crate::system::paths;

@@ -11,10 +11,10 @@ use super::hosts::{Command, Machine, Outcome, Role, Transcript};
 use super::oracles::{Oracle, PATIENCE};
 use super::plan::{HOSTS, Mistake, NEWEST_POSTGRES, Operation, Plan, Step};
 use super::state::{Life, programs};
-use crate::cases::procedures::deployment;
-use crate::cases::procedures::ledger::{self, Ledger};
-use crate::cases::procedures::managed_backups::fixture::{self, Repository};
+use crate::cases::backup::fixture::{self, Repository};
 use crate::cluster::Cluster;
+use crate::cluster::deployment;
+use crate::cluster::ledger::{self, Ledger};
 use crate::lab::shell::retry;
 use crate::network::{NODES, SPARES};
 

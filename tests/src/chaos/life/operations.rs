@@ -11,9 +11,9 @@ use super::hosts::{Command, Ended, Outcome};
 use super::oracles::{Archived, Copy, Oracle};
 use super::plan::{Operation, Step};
 use super::state::{Life, programs};
-use crate::cases::procedures::ledger::{self, Rows};
-use crate::cases::procedures::managed_backups::fixture;
+use crate::cases::backup::fixture;
 use crate::cluster::Node;
+use crate::cluster::ledger::{self, Rows};
 use crate::system::processes::{Signal, Target};
 
 /// A time to which the cluster can be restored.

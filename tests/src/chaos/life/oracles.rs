@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::hosts::{Command, Ended, Outcome};
 use super::state::Life;
-use crate::cases::procedures::ledger::{self, Rows};
 use crate::cluster::Node;
+use crate::cluster::ledger::{self, Rows};
 use crate::lab::shell::{retry, wait_for};
 
 /// Seconds within which a standby catches up, or a segment is archived.

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::{ROWS, parse_ids, row_ids};
-use crate::cases::procedures::managed_backups::fixture::{self, Copy, Repository};
+use crate::cases::backup::fixture::{self, Copy, Repository};
 use crate::cluster::{Cluster, Node};
 
 /// Backups are this frequent so that faults interrupt some of them.
