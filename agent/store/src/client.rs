@@ -5,6 +5,7 @@ use crate::backends::consul::ConsulKeys;
 use crate::backends::document::DocumentClient;
 use crate::backends::etcd::{BootstrapCheck, EtcdClient};
 use crate::backends::kubernetes::KubernetesKeys;
+#[cfg(feature = "zookeeper")]
 use crate::backends::zookeeper::ZooKeeperNodes;
 use crate::paths::Paths;
 use futures_util::FutureExt as _;
@@ -21,6 +22,7 @@ pub enum StoreClient {
     /// Consul.
     Consul(DocumentClient<ConsulKeys>),
     /// ZooKeeper.
+    #[cfg(feature = "zookeeper")]
     ZooKeeper(DocumentClient<ZooKeeperNodes>),
     /// The Kubernetes API.
     Kubernetes(DocumentClient<KubernetesKeys>),
@@ -48,8 +50,14 @@ impl StoreClient {
             StoreKind::Consul(consul) => {
                 DocumentClient::new(ConsulKeys::new(settings, consul), settings).into()
             }
+            #[cfg(feature = "zookeeper")]
             StoreKind::ZooKeeper(zookeeper) => {
                 DocumentClient::new(ZooKeeperNodes::new(settings, zookeeper), settings).into()
+            }
+            #[cfg(not(feature = "zookeeper"))]
+            StoreKind::ZooKeeper(_) => {
+                let reason = "this build has no ZooKeeper client; build Primacy with its default features";
+                return Err(StoreError::new(reason.to_owned(), false));
             }
             StoreKind::Kubernetes(kubernetes) => {
                 DocumentClient::new(KubernetesKeys::new(settings, kubernetes)?, settings).into()
@@ -62,6 +70,7 @@ impl StoreClient {
         match self {
             StoreClient::Etcd(_) => "etcd",
             StoreClient::Consul(_) => "Consul",
+            #[cfg(feature = "zookeeper")]
             StoreClient::ZooKeeper(_) => "ZooKeeper",
             StoreClient::Kubernetes(_) => "Kubernetes",
         }
@@ -89,6 +98,7 @@ macro_rules! dispatch {
         match $client {
             StoreClient::Etcd($inner) => $call.await,
             StoreClient::Consul($inner) => Box::pin($call).await,
+            #[cfg(feature = "zookeeper")]
             StoreClient::ZooKeeper($inner) => Box::pin($call).await,
             StoreClient::Kubernetes($inner) => Box::pin($call).await,
         }
@@ -97,6 +107,7 @@ macro_rules! dispatch {
         match $client {
             StoreClient::Etcd($inner) => $call,
             StoreClient::Consul($inner) => $call,
+            #[cfg(feature = "zookeeper")]
             StoreClient::ZooKeeper($inner) => $call,
             StoreClient::Kubernetes($inner) => $call,
         }
@@ -194,6 +205,7 @@ impl From<DocumentClient<ConsulKeys>> for StoreClient {
     }
 }
 
+#[cfg(feature = "zookeeper")]
 impl From<DocumentClient<ZooKeeperNodes>> for StoreClient {
     fn from(client: DocumentClient<ZooKeeperNodes>) -> StoreClient {
         StoreClient::ZooKeeper(client)

@@ -9,4 +9,5 @@ pub(crate) mod consul;
 pub(crate) mod document;
 pub mod etcd;
 pub(crate) mod kubernetes;
+#[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;

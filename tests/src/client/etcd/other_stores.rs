@@ -8,7 +8,6 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zookeeper_client::{Client, Error};
 
 use super::{Etcd, Member, STATUS_TIMEOUT};
 use crate::client::http;
@@ -112,7 +111,14 @@ async fn on_consul(host: Host, path: &str, request: Request<'_>) -> Result<Vec<(
     Ok(response.body.as_array().into_iter().flatten().filter_map(pair).collect())
 }
 
+#[cfg(not(feature = "full"))]
+async fn on_zookeeper(_: Host, _: &str, _: Request<'_>) -> Result<Vec<(String, String)>> {
+    anyhow::bail!("the demo's build has no ZooKeeper client")
+}
+
+#[cfg(feature = "full")]
 async fn on_zookeeper(host: Host, path: &str, request: Request<'_>) -> Result<Vec<(String, String)>> {
+    use zookeeper_client::{Client, Error};
     let client = Client::connector().with_fail_eagerly().connect(&address(host)).await?;
     if let Request::Put(value) = request {
         client.set_data(path, value, None).await?;
