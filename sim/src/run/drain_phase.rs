@@ -9,7 +9,7 @@ use crate::invariants::{Violation, progress};
 use crate::plan::name;
 use crate::world::event::{Event, Fault};
 use primacy_core::store::Target;
-use primacy_core::{Command, Span};
+use primacy_core::{Command, Input, Span};
 
 /// The poolers' `drain_timeout`.
 pub(super) const DRAIN_TIMEOUT: Span = Span::secs(3);
@@ -23,14 +23,15 @@ const NOTICE_US: u64 = 1_500_000;
 impl Run {
     /// Requests a switchover, if the cluster is healthy and no fault of an earlier phase remains.
     pub(super) fn begin_drain(&mut self) -> Option<Drain> {
-        self.repair(None);
-        (0..self.hosts()).for_each(|host| self.send_message(host, primacy_core::Input::StorageFails(false)));
-        let leader = progress::healthy(&self.world).ok()?;
-        let inquiries = self.inquiries.as_mut()?;
-        let lacks_address = inquiries.address_loss.as_ref().is_some_and(|loss| loss.until > 0);
+        let loss = self.inquiries.as_ref()?.address_loss.as_ref();
+        let lacks_address = loss.is_some_and(|loss| loss.until > 0 || loss.noticed.is_some());
         if lacks_address || self.world.setup.remote_site().is_some() {
             return None;
         }
+        self.repair(None);
+        (0..self.hosts()).for_each(|host| self.send_message(host, Input::StorageFails(false)));
+        let leader = progress::healthy(&self.world).ok()?;
+        let inquiries = self.inquiries.as_mut()?;
         let keeps_transactions = inquiries.rng.permille(500);
         let interruption = match inquiries.rng.between(0, 3) {
             0 => Interruption::Exit,

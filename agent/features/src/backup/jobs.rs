@@ -72,7 +72,8 @@ impl Queue {
         notes.get(self.note()).and_then(|note| Record::deserialize(note).ok()).unwrap_or_default()
     }
 
-    /// Applies `change` to the stored record, again if another client was faster. Writes nothing if it returns `None`.
+    /// Applies `change` to the stored record, again if another client was faster. Writes nothing if
+    /// it returns `None`.
     ///
     /// # Errors
     /// If the store is unreachable or did not confirm the write.

@@ -1,7 +1,7 @@
 //! Managed backups with pgBackRest, and restores beside the running cluster.
 //!
 //! Each member configures pgBackRest for its own server and the shared repository. The repository is the only
-//! record of the backups; the store has the claims to [jobs](crate::backup::jobs). Failover does not depend on
+//! record of the backups; the store has the claims to [`jobs`]. Failover does not depend on
 //! any of this, and never waits for it.
 //!
 //! | Modules | Responsibility |
@@ -13,6 +13,7 @@
 //! | [`plan`], [`target`], `fallback` | the choice of a backup and a timeline |
 //! | [`catalog`], `manifest`, `labels` | the contents of the repository |
 //! | `coverage`, [`checksums`], `other_writer` | whether those are complete, intact and of one cluster |
+//! | [`report`], `metrics`, [`jobs`] | this member's view of the backups; the claims in the store |
 //! | [`pgbackrest`], [`secrets`], `process` | pgBackRest's configuration, processes and errors |
 
 pub mod accept;

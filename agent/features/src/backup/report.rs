@@ -32,7 +32,8 @@ pub struct Report {
     pub damage_found: Option<i64>,
     /// A full backup has been taken since then.
     pub is_damage_bypassed: bool,
-    /// On the primary: the periods to which a recovery is possible, oldest first, as of its last listing of the repository.
+    /// On the primary: the periods to which a recovery is possible, oldest first, as of its last
+    /// listing of the repository.
     pub recoverable: Vec<Period>,
     /// On the primary: why the newest archived commit cannot be recovered.
     pub gap: Option<String>,
