@@ -1,8 +1,8 @@
 //! Reads from `/proc` how much memory the host has, and how PostgreSQL uses it. Sizes are in bytes.
 
 use crate::proc::{self, Status, inspect, into_io_error};
-use procfs::process::{MMPermissions, Process};
-use procfs::{Current as _, Meminfo};
+use procfs::process::{MMPermissions, MemoryMaps, Process};
+use procfs::{Current as _, FromRead as _, Meminfo};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
@@ -65,7 +65,9 @@ impl ServerMemory {
         let pool = HugePagePool::read()?;
         let processes = statuses().filter(|status| status.pid == postmaster || status.ppid == postmaster);
         let tables: Vec<u64> = processes.map(|status| status.vmpte.unwrap_or(0) << 10).collect();
-        let maps = inspect(postmaster.unsigned_abs(), Process::maps)?;
+        // `procfs` would reject a path that is not UTF-8.
+        let maps = std::fs::read(format!("/proc/{postmaster}/maps"))?;
+        let maps = MemoryMaps::from_read(String::from_utf8_lossy(&maps).as_bytes()).map_err(into_io_error)?;
         let shared =
             maps.iter().filter(|map| map.perms.contains(MMPermissions::SHARED | MMPermissions::WRITE));
         let largest = shared.map(|map| map.address.1 - map.address.0).max();

@@ -10,16 +10,16 @@ use crate::protocol::input::Command;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::output::Reply;
-use crate::protocol::records::{Key, Record, Refusal, Target};
+use crate::protocol::records::{Key, Record, Refusal, Switchover, Target};
 use crate::query::{failsafe, lease, operator, rejoin, standby_cluster, switchover};
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::requests::{AcceptedLoss, LeaderChange};
 use crate::state::role::Role;
-use crate::types::{Position, RequestId, Span, Time};
-use alloc::collections::BTreeSet;
+use crate::types::{Name, Position, RequestId, Span, Time};
 use alloc::vec;
+use alloc::vec::Vec;
 
 /// How long a switchover or failover waits for its outcome. Patroni's clients wait as long.
 const REPLY_TIMEOUT: Span = Span::secs(20);
@@ -36,7 +36,9 @@ pub(crate) fn on_command(state: &mut State, out: &mut Outputs, request: RequestI
                 || state.requests.is_down_for_restart();
             state.maintenance.set_requested(requested, interrupted);
         }
-        Command::Switchover { to, drain_limit } => request_switchover(state, out, request, to, drain_limit),
+        Command::Switchover { to, drain_limit, streaming } => {
+            request_switchover(state, out, request, to, drain_limit, streaming)
+        }
         Command::Failover { consent } => request_failover(state, out, request, consent),
         Command::Restart => restart::on_request(state, out, request),
         Command::FailsafeRequest { epoch, nonce, ttl, end } => {
@@ -129,7 +131,7 @@ fn request_failover(state: &mut State, out: &mut Outputs, request: RequestId, ac
         epoch: record.epoch,
         to: Target::Member(state.me().clone()),
         drain_limit: None,
-        postponed_by: BTreeSet::new(),
+        streaming: Vec::new(),
         written: true,
         accepted_loss: Some(AcceptedLoss { data_dir, published: published.lsn, heartbeat }),
         until: out.now + REPLY_TIMEOUT.max(lease::leader_timeout(state, record).times(2)),
@@ -144,6 +146,7 @@ fn request_switchover(
     request: RequestId,
     to: Target,
     drain_limit: Option<Span>,
+    streaming: Vec<Name>,
 ) {
     let refusal = match (state.store.lease_record(), state.store.quorum_record()) {
         (Some(_), _) if state.requests.leader_change().is_some() => Some(Reply::Busy),
@@ -164,7 +167,7 @@ fn request_switchover(
         epoch,
         to,
         drain_limit,
-        postponed_by: BTreeSet::new(),
+        streaming,
         written: false,
         accepted_loss: None,
         until,
@@ -187,10 +190,11 @@ pub(crate) fn advance_leader_change(state: &mut State, out: &mut Outputs) {
     if change.written || state.store.is_stale() {
         return;
     }
-    let Some(request) = switchover::stored_request(state, change.epoch, &change.to) else {
+    let Some(request) = switchover::stored_request(state, change.epoch, &change.to, &change.streaming) else {
         state.requests.end_leader_change();
         return out.reply(change.request, Reply::Refused(Refusal::NoCandidate));
     };
+    let request = Switchover { drain_limit: change.drain_limit, ..request };
     if state.store.view().switchover.as_ref().is_some_and(|stored| *stored.value == request) {
         state.requests.note_switchover_written();
     } else {
@@ -217,11 +221,13 @@ fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
     // A failover writes no request, so a stored refusal belongs to a different command.
     let stored = state.store.view().switchover.as_ref();
     let stored = stored.filter(|stored| change.written && !is_failover && stored.epoch == change.epoch);
-    if let Some(reason) = stored.and_then(|stored| stored.refused) {
-        if change.postponed_by.is_empty() {
+    if let Some(stored) = stored
+        && let Some(reason) = stored.refused
+    {
+        if stored.postponed_by.is_empty() {
             return Some(Reply::Refused(reason));
         }
-        return Some(Reply::Postponed(change.postponed_by.clone()));
+        return Some(Reply::Postponed(stored.postponed_by.clone()));
     }
     if now >= change.until { Some(Reply::Unknown) } else { None }
 }

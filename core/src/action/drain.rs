@@ -3,12 +3,12 @@
 //! The caller pauses the poolers and answers with the transactions that remain open. A drain can delay a shutdown, and can
 //! postpone a switchover whose requester has asked for that. It never prevents an exit, and no safety rule depends on it.
 
-use super::inquiry::ask;
+use super::inquiry;
 use super::operation;
 use super::outputs::Outputs;
 use crate::protocol::inquiry::{Answer, Inquiry, Question};
 use crate::protocol::operation::Op;
-use crate::query::{procedure, status};
+use crate::query::{procedure, status, switchover};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::Span;
@@ -37,17 +37,18 @@ pub(crate) fn begin(state: &mut State, out: &mut Outputs) -> bool {
         return false;
     }
     let question = Question::Drain { limit: limit(state) };
-    let timeout = state.config().instance_timeout;
-    ask(state, out, Purpose::Drain, question, timeout);
+    // The caller ends the drain at `drain_timeout`, which the node does not know.
+    let timeout = state.config().clone_timeout;
+    inquiry::open(state, out, Purpose::Drain, question, timeout);
     true
 }
 
-/// The limit of a drain that can postpone the switchover. Only a command that the leader itself has received has one.
+/// The limit of a drain that can postpone the switchover.
 fn limit(state: &State) -> Option<Span> {
     if state.role.switching_to().is_none() || procedure::must_step_down(state) {
         return None;
     }
-    state.requests.leader_change()?.drain_limit
+    switchover::request(state)?.drain_limit
 }
 
 /// Judges the answer. Without one the shutdown proceeds, as it does after `drain_timeout`.

@@ -7,8 +7,19 @@ use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{Span, Time};
 
+/// Asks a server or a member, for at most `instance_timeout`.
 pub(crate) fn ask(state: &mut State, out: &mut Outputs, purpose: Purpose, question: Question, timeout: Span) {
     let timeout = timeout.min(state.config().instance_timeout);
+    open(state, out, purpose, question, timeout);
+}
+
+pub(crate) fn open(
+    state: &mut State,
+    out: &mut Outputs,
+    purpose: Purpose,
+    question: Question,
+    timeout: Span,
+) {
     let inquiry = Inquiry { id: state.ids.next_op(), question, asked: out.now, timeout };
     state.inquiries.open(purpose, inquiry.clone());
     out.push(Output::Ask(inquiry));

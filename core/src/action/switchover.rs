@@ -97,8 +97,11 @@ fn refuse(state: &mut State, out: &mut Outputs, request: &Switchover, reason: Re
 fn postpone(state: &mut State, out: &mut Outputs, open: BTreeSet<u32>) {
     state.role.set_switching_to(None);
     let Some(request) = switchover::request(state) else { return };
-    state.requests.note_postponed(open);
-    state.role.refuse_switchover(Switchover { refused: Some(Refusal::NotEligible), ..request });
+    state.role.refuse_switchover(Switchover {
+        refused: Some(Refusal::NotEligible),
+        postponed_by: open,
+        ..request
+    });
     out.emit(Event::SwitchoverPostponed);
 }
 

@@ -103,10 +103,13 @@ pub enum Command {
     Switchover {
         /// The new primary.
         to: Target,
-        /// If set, a pooler's transaction that outlasts a drain of this length postpones the switchover. It applies only on the
-        /// leader, which then replies with [`Reply::Postponed`](crate::output::Reply::Postponed).
+        /// If set, a pooler's transaction that outlasts a drain of this length postpones the switchover. The reply is
+        /// then [`Reply::Postponed`](crate::output::Reply::Postponed).
         #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
         drain_limit: Option<Span>,
+        /// For a site: the standbys that stream, according to their member keys. Without one in that site, the request is refused.
+        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+        streaming: Vec<Name>,
     },
     /// Promote this member even if it lacks commits, for use when no member can be elected automatically. The
     /// member still waits until the lease has expired or was released.
@@ -142,8 +145,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// A switchover that transactions cannot postpone.
-    pub fn switchover(to: impl Into<Target>) -> Command {
-        Command::Switchover { to: to.into(), drain_limit: None }
+    /// A switchover to one member or to the best standby, which transactions cannot postpone.
+    pub fn switchover(to: Option<Name>) -> Command {
+        Command::Switchover { to: to.into(), drain_limit: None, streaming: Vec::new() }
     }
 }

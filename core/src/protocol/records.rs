@@ -5,6 +5,7 @@
 
 use super::quorum::Quorum;
 use crate::types::{DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, Position, Span, SystemId};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 
 /// Names the leader. The lease is valid for as long as the leader keeps writing [`Heartbeat`]s.
@@ -185,12 +186,18 @@ pub struct Switchover {
     pub site: Option<String>,
     /// Set by the leader if it refuses the request.
     pub refused: Option<Refusal>,
+    /// See [`Command::Switchover`](crate::Command::Switchover).
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub drain_limit: Option<Span>,
+    /// Set with the refusal: the server processes whose transactions have outlasted that limit.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "BTreeSet::is_empty"))]
+    pub postponed_by: BTreeSet<u32>,
 }
 
 impl Switchover {
     /// An open request for the member `to`, or for the best standby.
     pub fn new(epoch: Epoch, to: Option<Name>) -> Switchover {
-        Switchover { epoch, to, site: None, refused: None }
+        Switchover { epoch, to, site: None, refused: None, drain_limit: None, postponed_by: BTreeSet::new() }
     }
 
     /// What the operator has asked for.

@@ -15,13 +15,19 @@ pub(crate) fn request(state: &State) -> Option<Switchover> {
     if request.epoch == epoch && request.refused.is_none() { Some(Switchover::clone(request)) } else { None }
 }
 
-/// The request for `target` as it is stored; `None` for a site in which no standby can be promoted.
-pub(crate) fn stored_request(state: &State, epoch: Epoch, target: &Target) -> Option<Switchover> {
+/// The request for `target` as it is stored; `None` for a site in which no `streaming` standby can be promoted.
+pub(crate) fn stored_request(
+    state: &State,
+    epoch: Epoch,
+    target: &Target,
+    streaming: &[Name],
+) -> Option<Switchover> {
     let Target::Site { site } = target else { return Some(Switchover::new(epoch, target.member().cloned())) };
     let leader = &state.store.lease_record()?.holder;
     let members = state.store.view().members.values();
     let standbys = members.filter(|member| {
-        member.name != *leader && member.priority > 0 && sites::is_among(state, target, &member.name)
+        let is_able = member.priority > 0 && streaming.contains(&member.name);
+        member.name != *leader && is_able && sites::is_among(state, target, &member.name)
     });
     let likely = standbys.max_by_key(|member| {
         let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));

@@ -5,7 +5,6 @@ use crate::protocol::records::Target;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
 use crate::types::{DataDirId, Epoch, Lsn, Name, RequestId, Revision, Span, Time};
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -35,9 +34,8 @@ pub(crate) struct LeaderChange {
     /// See [`Command::Switchover`](crate::Command::Switchover).
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub drain_limit: Option<Span>,
-    /// The server processes whose transactions have postponed the switchover.
-    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "BTreeSet::is_empty"))]
-    pub postponed_by: BTreeSet<u32>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+    pub streaming: Vec<Name>,
     /// The switchover request is in the store. Always true for a failover, which writes none.
     pub written: bool,
     /// Set for a manual failover to this member.
@@ -150,12 +148,6 @@ impl OperatorRequests {
     pub(crate) fn note_switchover_written(&mut self) {
         if let Some(change) = &mut self.leader_change {
             change.written = true;
-        }
-    }
-
-    pub(crate) fn note_postponed(&mut self, open: BTreeSet<u32>) {
-        if let Some(change) = &mut self.leader_change {
-            change.postponed_by = open;
         }
     }
 

@@ -4,8 +4,8 @@ use crate::host::*;
 use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::output::Reply;
-use primacy_core::store::{Refusal, Target};
-use primacy_core::{Command, Event, Span};
+use primacy_core::store::{Record, Refusal, Switchover, Target};
+use primacy_core::{Command, Epoch, Event, Span};
 
 const LIMIT: Option<Span> = Some(Span::secs(1));
 
@@ -20,7 +20,7 @@ fn draining(command: Command) -> Host {
 }
 
 fn switchover(drain_limit: Option<Span>) -> Command {
-    Command::Switchover { to: Target::Best, drain_limit }
+    Command::Switchover { to: Target::Best, drain_limit, streaming: Vec::new() }
 }
 
 fn questions(host: &Host) -> Vec<Question> {
@@ -85,4 +85,25 @@ fn a_drain_without_an_answer_does_not_prevent_the_shutdown() {
     let mut a = draining(switchover(LIMIT));
     a.answer(Answer::Unknown);
     assert_eq!(a.op(), Some(&Op::Stop));
+}
+
+#[test]
+fn the_limit_applies_without_a_requester_on_the_leader() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    a.has_pooler = true;
+    a.write_watched([Record::Switchover(Switchover {
+        drain_limit: LIMIT,
+        ..Switchover::new(Epoch(2), None)
+    })]);
+    a.settle();
+    assert_eq!(questions(&a), [Question::Drain { limit: LIMIT }]);
+    a.answer(drained([7]));
+    a.settle();
+    assert_eq!(a.store.switchover.as_ref().unwrap().postponed_by, [7].into());
+}
+
+#[test]
+fn a_drain_may_last_longer_than_a_query() {
+    let a = draining(switchover(LIMIT));
+    assert!(a.node.inquiries().all(|drain| drain.timeout > a.node.config().instance_timeout));
 }

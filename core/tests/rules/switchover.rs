@@ -377,6 +377,11 @@ fn target_lost_during_checkpoint_is_refused() {
     assert_eq!(a.store.switchover.as_ref().unwrap().refused, Some(Refusal::NotStreaming));
 }
 
+fn to_site(site: &str, streaming: &[&str]) -> Command {
+    let streaming = streaming.iter().map(|name| (*name).into()).collect();
+    Command::Switchover { to: Target::Site { site: site.into() }, drain_limit: None, streaming }
+}
+
 /// A primary in `east`, whose standby `b` is there too. `c` and `d` are in `west`, and `d` has more WAL.
 fn primary_with_sites() -> Host {
     let mut a = Host::primary_of(&[("b", 200), ("c", 190), ("d", 195)]);
@@ -392,7 +397,7 @@ fn primary_with_sites() -> Host {
 #[test]
 fn a_switchover_to_a_site_takes_its_best_standby() {
     let mut a = primary_with_sites();
-    a.command(Command::switchover(Target::Site { site: "west".into() }));
+    a.command(to_site("west", &["b", "c", "d"]));
     a.settle();
     assert!(a.take_events().contains(&Event::HandsOver { to: Some("d".into()) }));
     let stored = a.store.switchover.as_ref().unwrap();
@@ -400,9 +405,19 @@ fn a_switchover_to_a_site_takes_its_best_standby() {
 }
 
 #[test]
+fn a_stopped_member_is_never_stored_as_the_target_in_a_site() {
+    for (streaming, expected) in [(["b", "d"], Some("d".into())), (["a", "b"], None)] {
+        let mut a = primary_with_sites();
+        a.command(to_site("west", &streaming));
+        a.settle();
+        assert_eq!(a.store.switchover.as_ref().and_then(|stored| stored.to.clone()), expected);
+    }
+}
+
+#[test]
 fn a_switchover_to_a_site_without_standbys_is_refused() {
     let mut a = primary_with_sites();
-    a.command(Command::switchover(Target::Site { site: "north".into() }));
+    a.command(to_site("north", &["b", "c", "d"]));
     a.settle();
     assert_eq!(a.take_replies().pop().map(|(_, reply)| reply), Some(Reply::Refused(Refusal::NoCandidate)));
     assert_eq!(a.role(), "primary");

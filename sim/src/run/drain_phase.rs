@@ -42,7 +42,10 @@ impl Run {
         self.is_steady = false;
         self.world.hosts[usize::from(leader)].has_long_transaction = true;
         let drain_limit = keeps_transactions.then_some(Span::secs(1));
-        self.step(&Event::Operate(leader, Command::Switchover { to: Target::Best, drain_limit }));
+        self.step(&Event::Operate(
+            leader,
+            Command::Switchover { to: Target::Best, drain_limit, streaming: Vec::new() },
+        ));
         Some(Drain {
             leader,
             keeps_transactions,

@@ -80,7 +80,6 @@ pub(crate) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
 }
 
-/// Only the leader's agent can keep the transactions, because it is the one that drains the poolers.
 async fn run_now(
     api: Api,
     request: SwitchoverRequest,
@@ -90,9 +89,8 @@ async fn run_now(
     let Api { status, directory, poolers, .. } = &api;
     let settings = &api.settings.get();
     let to = &request.to;
-    let is_leader = request.leader == settings.name.as_str();
     match api.postgres.clone() {
-        Some(postgres) if keeps_transactions && is_leader => {
+        Some(postgres) if keeps_transactions => {
             let runtime = &api.runtime;
             PatientSwitchover { settings, status, directory, poolers, postgres, runtime, to, client }
                 .run()

@@ -66,8 +66,19 @@ pub async fn execute(
     if let Err(refusal) = prepare(settings, status, directory, poolers, to, requested).await {
         return refusal;
     }
-    let reply = status.command(Command::switchover(to.clone())).await;
+    let reply = status.command(command(directory, to, None)).await;
     conclude(status, directory, leader, to, requested, reply).await
+}
+
+/// The request for the core.
+pub(super) fn command(directory: &Directory, to: &Target, drain_limit: Option<Span>) -> Command {
+    let mut streaming = Vec::new();
+    if let Target::Site { .. } = to {
+        let contents = directory.get();
+        let standbys = contents.members.iter().filter(|(_, key)| key.is_streaming());
+        streaming.extend(standbys.map(|(name, _)| Name::from(name.as_str())));
+    }
+    Command::Switchover { to: to.clone(), drain_limit, streaming }
 }
 
 /// Checks the preconditions that the core does not know, and lets the candidate warm its cache.
@@ -118,6 +129,12 @@ pub(super) async fn conclude(
                 directory.wait_for_archiver(name.as_str()).await;
             }
             let mut answer = answer(&reply, leader, to, requested);
+            if let (Reply::SwitchedTo(name), Target::Site { site }) = (&reply, to)
+                && answer.outcome == Outcome::Done
+                && sites::in_store(&directory.get()).get(name) != Some(site)
+            {
+                answer.text = format!("Switched over to \"{name}\" instead of a member of site {site}");
+            }
             let is_cut_off = |node: &Node| node.is_in_failsafe() || node.failsafe_leader(now()).is_some();
             if reply == Reply::Unknown && status.node_is(is_cut_off) {
                 answer.text += &format!(
@@ -341,7 +358,7 @@ mod tests {
 
         let node = async {
             let (command, reply, _) = commands.recv().await.expect("a command");
-            assert_eq!(command, Command::switchover(Target::Member("b".into())));
+            assert_eq!(command, Command::switchover(Some("b".into())));
             reply.send(Reply::SwitchedTo("b".into())).expect("the caller is waiting");
         };
         tokio::join!(scheduler.poll(&mut state, || true), node);
@@ -381,6 +398,20 @@ mod tests {
                 answer(&reply, Some("a"), &switchover::target(candidate, None), Requested::Switchover);
             assert_eq!((actual.code.as_u16(), actual.text.as_str()), (code, expected));
             assert_eq!(Answer::received(actual.code, None, expected.into()), actual);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_primary_outside_the_requested_site_is_reported() {
+        let status = StatusHandle::new().0;
+        let directory = Directory::default();
+        directory.update(|contents| contents.update_member("b", br#"{"site": "west", "role": "primary"}"#));
+        let elsewhere = "Switched over to \"b\" instead of a member of site north";
+        for (site, expected) in [("west", "Successfully switched over to \"b\""), ("north", elsewhere)] {
+            let to = Target::Site { site: site.to_owned() };
+            let reply = Some(Reply::SwitchedTo("b".into()));
+            let answer = conclude(&status, &directory, Some("a"), &to, Requested::Switchover, reply).await;
+            assert_eq!(answer.text, expected);
         }
     }
 

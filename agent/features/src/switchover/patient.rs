@@ -1,11 +1,13 @@
 //! A switchover that aborts no transaction of a pooler. [`Patience`] decides how often and for how long it is tried.
 
-use super::execution::{ABORTS_TRANSACTIONS, Requested, conclude, current_leader, leader_changed, prepare};
+use super::execution::{
+    ABORTS_TRANSACTIONS, Requested, command, conclude, current_leader, leader_changed, prepare,
+};
 use crate::pooler::drain::Poolers;
+use primacy_core::Time;
 use primacy_core::output::Reply;
 use primacy_core::policy::pooler::Patience;
 use primacy_core::store::Target;
-use primacy_core::{Command, Time};
 use primacy_member::host::clock::now;
 use primacy_member::host::escape::printable;
 use primacy_member::http::Answer;
@@ -25,7 +27,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most sessions that a refusal names.
 const NAMED_MAX: usize = 3;
 
-/// A request that the leader's own agent has received.
+/// A request to keep the transactions.
 pub struct PatientSwitchover<'a> {
     pub settings: &'a Settings,
     pub status: &'a StatusHandle,
@@ -42,20 +44,26 @@ pub struct PatientSwitchover<'a> {
 impl PatientSwitchover<'_> {
     pub async fn run(&self) -> Answer {
         let PatientSwitchover { settings, status, directory, poolers, to, .. } = *self;
-        let me = Some(settings.name.as_str());
+        let leader = current_leader(status, directory);
+        let leader = leader.as_deref();
         if let Err(refusal) = prepare(settings, status, directory, poolers, to, Requested::Switchover).await {
             return refusal;
         }
-        let mut patience = Patience::NEW;
+        // Only the leader's agent can see when the transactions end.
+        let mut patience =
+            if leader == Some(settings.name.as_str()) { Patience::NEW } else { Patience::LAST };
         loop {
-            if current_leader(status, directory).as_deref() != me {
+            if current_leader(status, directory).as_deref() != leader {
                 return leader_changed();
             }
-            let command = Command::Switchover { to: to.clone(), drain_limit: Some(patience.drain_limit()) };
-            let pids = match status.command(command).await {
+            let request = command(directory, to, Some(patience.drain_limit()));
+            let pids = match status.command(request).await {
                 Some(Reply::Postponed(pids)) => pids,
-                reply => return conclude(status, directory, me, to, Requested::Switchover, reply).await,
+                reply => return conclude(status, directory, leader, to, Requested::Switchover, reply).await,
             };
+            if leader != Some(settings.name.as_str()) {
+                return refusal(&[]);
+            }
             let until = patience.postpone(now());
             let open = self.wait_for_end(&pids, until.unwrap_or_default()).await;
             if until.is_none() || !open.is_empty() || self.client.is_closed() {

@@ -19,6 +19,9 @@ impl Patience {
     /// The state before the first attempt.
     pub const NEW: Patience = Patience { attempts: 0, until: None };
 
+    /// The state before the last attempt, or before the only one.
+    pub const LAST: Patience = Patience { attempts: DRAIN_LIMITS.len() - 1, until: None };
+
     /// The limit of the present attempt's drain.
     pub fn drain_limit(&self) -> Span {
         DRAIN_LIMITS[self.attempts.min(DRAIN_LIMITS.len() - 1)]
