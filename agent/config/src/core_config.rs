@@ -1,7 +1,7 @@
 //! Derives the core's [`Config`] from the dynamic configuration, the tags and the `primacy` section.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use super::time::{parse_duration, parse_time};
 use super::timing;
 use primacy_core::{Config, ConfigError, Name, Span};
@@ -26,7 +26,7 @@ const RETRY_SECONDS_MIN: u64 = 3;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The settings of the failover protocol for the member `name`.
-pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
+pub fn config(name: &str, file: &keys::File, errors: &mut Errors) -> Config {
     let mut core = from_dynamic(name, &file.bootstrap.dcs, &file.tags, errors);
     core.rewind = file.postgresql.use_pg_rewind.unwrap_or(file.bootstrap.dcs.postgresql.use_pg_rewind());
     if let Some(text) = &file.primacy.health_age {
@@ -54,16 +54,16 @@ fn suspend_timeout(text: &str, errors: &mut Errors) -> Option<Span> {
 }
 
 /// The value of [`Config::retry_timeout`](primacy_core::Config::retry_timeout).
-fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
+fn retry_timeout(dcs: &keys::Dcs) -> Option<Span> {
     dcs.retry_timeout.map(|seconds| Span::secs(seconds.clamp(RETRY_SECONDS_MIN, TTL_SECONDS_MAX)))
 }
 
 /// Whether a failover may replace crash recovery. A configured start timeout states how long to wait for the recovery.
-fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
+fn crash_failover(dcs: &keys::Dcs, early_failover: Option<bool>) -> bool {
     early_failover.unwrap_or(true) && dcs.primary_start_timeout.or(dcs.master_start_timeout).is_none()
 }
 
-fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Errors) -> Config {
+fn from_dynamic(name: &str, dcs: &keys::Dcs, tags: &keys::Tags, errors: &mut Errors) -> Config {
     let mut ttl = dcs.ttl();
     if ttl > TTL_SECONDS_MAX {
         errors.push(format!(
@@ -110,7 +110,7 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
 }
 
 /// The number of standbys that must confirm a commit, and whether they are a fixed set instead of a quorum.
-fn acks(dcs: &raw::Dcs, errors: &mut Errors) -> (usize, bool) {
+fn acks(dcs: &keys::Dcs, errors: &mut Errors) -> (usize, bool) {
     let count = dcs.synchronous_node_count();
     if !(1..=100).contains(&count) {
         errors.push("bootstrap.dcs.synchronous_node_count: must be 1 to 100; for asynchronous replication set synchronous_mode: off");

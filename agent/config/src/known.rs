@@ -3,16 +3,16 @@
 //! An unknown key causes a warning that suggests the closest known key. Patroni keys that Primacy does not implement
 //! are accepted and listed in one warning.
 
-use super::keys::Kind::{self, Ignored, Section};
-use super::keys::{Field, path_of};
-use super::raw::File;
+use super::declaration::Kind::{self, Ignored, Section};
+use super::declaration::{Field, path_of};
+use super::keys::File;
 use super::unknown::{self, KeyWarning};
 use serde_json::Value;
 use std::any::Any;
 use std::sync::LazyLock;
 
-pub use super::keys::{Key, Reload};
-pub use super::raw::{RECOVERY, STANDBY_CLUSTER};
+pub use super::declaration::{Key, Reload};
+pub use super::keys::{RECOVERY, STANDBY_CLUSTER};
 
 /// All keys, in the order of their declaration.
 pub fn all() -> impl Iterator<Item = &'static Key> {

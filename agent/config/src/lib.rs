@@ -4,12 +4,12 @@
 //! so nothing here depends on the member's host, certificates or PostgreSQL.
 
 pub mod core_config;
+mod declaration;
 pub mod errors;
 pub mod files;
-mod keys;
+pub mod keys;
 pub mod known;
 pub mod parsed;
-pub mod raw;
 pub mod section;
 mod shape;
 pub mod sites;

@@ -4,13 +4,13 @@ use super::errors::{Errors, Invalid};
 use super::section::Section;
 use super::unknown::KeyWarning;
 use super::yaml::{check_unquoted_passwords, read, repeated_key};
-use super::{known, raw};
+use super::{keys, known};
 use serde_json::Value;
 
 /// A file whose keys have values of the right types.
 pub struct Parsed {
     /// The known keys.
-    pub file: raw::File,
+    pub file: keys::File,
     /// The whole document, with the dynamic configuration as its `bootstrap.dcs`.
     pub document: Value,
     /// The document as it is written.
@@ -46,20 +46,20 @@ impl Parsed {
         if !errors.is_empty() {
             return Err(Invalid(errors));
         }
-        let mut file: raw::File = read(yaml)?;
+        let mut file: keys::File = read(yaml)?;
         if let Some(dynamic) = dynamic {
             // Parse the dynamic configuration as YAML, so that its scalars are converted to strings exactly
             // as in a file.
             file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
         }
-        let defaults: Option<raw::Parameters> = read(&file.postgresql.default_parameters.to_string())?;
+        let defaults: Option<keys::Parameters> = read(&file.postgresql.default_parameters.to_string())?;
         add_defaults(&mut file.bootstrap.dcs.postgresql.parameters, defaults.unwrap_or_default());
         Ok(Parsed { file, document, written, ignored, unknown, unknown_as_written })
     }
 }
 
 /// Adds the member's `defaults` that the cluster's `parameters` do not set. PostgreSQL ignores the case of names.
-fn add_defaults(parameters: &mut raw::Parameters, defaults: raw::Parameters) {
+fn add_defaults(parameters: &mut keys::Parameters, defaults: keys::Parameters) {
     for (name, value) in defaults {
         if !parameters.iter().any(|(set, value)| set.eq_ignore_ascii_case(&name) && value.is_some()) {
             parameters.insert(name.to_ascii_lowercase(), value);
@@ -68,7 +68,7 @@ fn add_defaults(parameters: &mut raw::Parameters, defaults: raw::Parameters) {
 }
 
 /// The member's name, which is required.
-pub fn member_name(file: &raw::File, errors: &mut Errors) -> String {
+pub fn member_name(file: &keys::File, errors: &mut Errors) -> String {
     let name = errors.required("name", file.name.clone().or_else(|| file.postgresql.name.clone()));
     if !name.is_empty() && !is_member_name(&name) {
         errors.push(format!(

@@ -1,7 +1,7 @@
 //! Reads `site` and `synchronous_cross_site`.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use primacy_core::policy::sites::CrossSite;
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// The member's site.
-pub fn site(file: &raw::File, errors: &mut Errors) -> Option<String> {
+pub fn site(file: &keys::File, errors: &mut Errors) -> Option<String> {
     let name = match &file.site {
         Value::Null => return None,
         Value::String(text) if text.is_empty() => return None,
@@ -39,7 +39,7 @@ pub fn site(file: &raw::File, errors: &mut Errors) -> Option<String> {
 }
 
 /// The mode that `synchronous_cross_site` names.
-pub fn cross_site(dcs: &raw::Dcs, errors: &mut Errors) -> CrossSite {
+pub fn cross_site(dcs: &keys::Dcs, errors: &mut Errors) -> CrossSite {
     let given = dcs.synchronous_cross_site();
     let mode = CrossSite::parse(given);
     if mode.is_none() {

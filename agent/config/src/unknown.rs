@@ -2,7 +2,7 @@
 //!
 //! Deployment tools keep their own keys in Patroni's files, so an unknown key never stops the agent.
 
-use super::keys::path_of;
+use super::declaration::path_of;
 use serde_json::Value;
 use std::fmt;
 

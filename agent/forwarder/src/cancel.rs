@@ -6,8 +6,8 @@
 //! If a request ends a commit's wait for synchronous replication, PostgreSQL reports success. A primary that may have
 //! been replaced therefore gets no request. The client loses its connection instead, and so knows that the outcome is unknown.
 
+use crate::balancer::{Port, RETRY_INTERVAL};
 use crate::client::Client;
-use crate::port::{Port, RETRY_INTERVAL};
 use crate::route::boottime;
 use crate::server::Server;
 use crate::settings::Limits;

@@ -1,7 +1,7 @@
 //! The client's side of a connection before it is established.
 
+use crate::balancer::Port;
 use crate::negotiation::ANSWER_DELAY;
-use crate::port::Port;
 use crate::wire::{self, Kind};
 use std::net::SocketAddr;
 use std::time::Duration;

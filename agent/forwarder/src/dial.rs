@@ -3,8 +3,8 @@
 //! Only startup packets are ever repeated. Bytes that a client sends early could hold a query, and stay with the
 //! proxy until a server has answered.
 
+use crate::balancer::{Choice, Port, RETRY_INTERVAL};
 use crate::client::{Client, Stop};
-use crate::port::{Choice, Port, RETRY_INTERVAL};
 use crate::server::{Assignment, Server};
 use crate::settings::Limits;
 use crate::wire::{self, Answer, Kind};

@@ -14,19 +14,19 @@
 //! | `session` | one client connection from accept to close |
 //! | `dial`, `cancel`, `relay` | finding a server that answers; cancel requests; copying bytes |
 //! | `client` | reading startup packets and refusing a client |
-//! | `port`, `admission` | the current route of a port; the connection limits |
+//! | `balancer`, `admission` | the current route of a port, and the choice of a server; the connection limits |
 //! | `server`, `negotiation` | one backend's addresses, health and sessions; the last answer to an SSLRequest |
 //! | `wire`, `socket` | PostgreSQL's startup messages; socket options and the open files limit |
 //! | `route`, `settings`, `stats` | public data types |
 
 mod admission;
+mod balancer;
 mod cancel;
 mod client;
 mod dial;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod negotiation;
-mod port;
 mod proxy;
 mod relay;
 mod route;

@@ -1,7 +1,7 @@
 //! The proxy's handle, threads and accept loops.
 
 use crate::admission::Admission;
-use crate::port::Port;
+use crate::balancer::Port;
 use crate::route::{Backend, Route};
 use crate::server::Server;
 use crate::settings::{Limits, Listener};

@@ -1,10 +1,10 @@
 //! One client connection, from accept to close.
 
 use crate::admission::{Newcomer, Slot};
+use crate::balancer::Port;
 use crate::cancel;
 use crate::client::{Client, Stop};
 use crate::dial::{self, Established};
-use crate::port::Port;
 use crate::relay::Relay;
 use crate::server::Assignment;
 use crate::settings::Limits;

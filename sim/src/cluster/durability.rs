@@ -1,6 +1,6 @@
 //! Finds the PostgreSQL parameters with which a commit is acknowledged before a standby has it on disk.
 
-use primacy_config::raw::{File, Parameters};
+use primacy_config::keys::{File, Parameters};
 
 /// The values with which `synchronous_commit` and `fsync` protect a commit.
 const SAFE: [&str; 5] = ["on", "true", "yes", "1", "remote_apply"];

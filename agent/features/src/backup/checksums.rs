@@ -1,7 +1,7 @@
 //! Runs `pgbackrest verify`, which compares every file of the backups and the archive with its checksum.
 
 use super::pgbackrest::PgBackRest;
-use super::plan::Lineage;
+use super::restore_plan::Lineage;
 use anyhow::{Context as _, bail};
 
 /// The most files that an error names.

@@ -2,7 +2,7 @@
 
 use super::catalog::{Archive, BackupSet};
 use super::other_writer::Trace;
-use super::plan::Lineage;
+use super::restore_plan::Lineage;
 use super::target::time_text;
 use crate::backup::report::Period;
 use primacy_core::Epoch;

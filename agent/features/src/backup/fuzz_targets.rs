@@ -4,7 +4,7 @@ use super::catalog::{Archive, Stanza, timeline_of};
 use super::checksums::find_damage;
 use super::fallback::find_holder;
 use super::labels::time_zone;
-use super::plan::Lineage;
+use super::restore_plan::Lineage;
 use super::restore_points::RestorePoint;
 use super::target::Target;
 

@@ -2,8 +2,8 @@
 
 use super::catalog::Stanza;
 use super::pgbackrest::{BRIEF, PgBackRest};
-use super::plan::Lineage;
 use super::protocol::{Listed, Listing, Mark, Proposal, Request, Step, TIME_LIMIT};
+use super::restore_plan::Lineage;
 use super::secrets::Secrets;
 use super::target::Target;
 use anyhow::{Context as _, anyhow, bail, ensure};

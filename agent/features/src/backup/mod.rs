@@ -10,7 +10,7 @@
 //! | `worker` | the agent's thread: one loop, which starts the jobs that `schedule` finds due |
 //! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
 //! | [`restore`], [`copy`], `copy_settings`, `origin`, `restore_points` | a temporary server at a recovery target |
-//! | [`plan`], [`target`], `fallback` | the choice of a backup and a timeline |
+//! | [`restore_plan`], [`target`], `fallback` | the choice of a backup and a timeline |
 //! | [`catalog`], `manifest`, `labels` | the contents of the repository |
 //! | `coverage`, [`checksums`], `other_writer` | whether those are complete, intact and of one cluster |
 //! | [`report`], `metrics`, [`jobs`] | this member's view of the backups; the claims in the store |
@@ -33,11 +33,11 @@ mod metrics;
 mod origin;
 mod other_writer;
 pub mod pgbackrest;
-pub mod plan;
 mod process;
 pub mod protocol;
 pub mod report;
 pub mod restore;
+pub mod restore_plan;
 mod restore_points;
 mod schedule;
 pub mod secrets;

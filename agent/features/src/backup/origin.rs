@@ -2,7 +2,7 @@
 
 use super::copy::{Copy, Origin};
 use super::manifest::Tablespace;
-use super::plan::Plan;
+use super::restore_plan::Plan;
 use anyhow::Context as _;
 use primacy_core::{Epoch, Lsn, Position};
 use primacy_os::{random, text_files};

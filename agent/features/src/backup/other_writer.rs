@@ -5,7 +5,7 @@
 //! or a recovery abandons is therefore archived before the WAL that replaces it.
 
 use super::catalog::{BackupSet, Stanza, timeline_of};
-use super::plan::Lineage;
+use super::restore_plan::Lineage;
 use super::target::time_text;
 use anyhow::bail;
 use std::collections::BTreeMap;
@@ -101,8 +101,8 @@ impl Stanza {
 mod tests {
     use super::*;
     use crate::backup::catalog::Origin;
-    use crate::backup::plan::Selection;
-    use crate::backup::plan::tests::{archive, backup, branch};
+    use crate::backup::restore_plan::Selection;
+    use crate::backup::restore_plan::tests::{archive, backup, branch};
     use crate::backup::target::Target;
 
     #[test]

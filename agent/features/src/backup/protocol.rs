@@ -1,6 +1,6 @@
 //! The bodies of `POST /backup`, and its client.
 
-use super::plan::Range;
+use super::restore_plan::Range;
 use super::secrets::Secrets;
 use anyhow::{Context as _, bail};
 use axum::http::StatusCode;

@@ -1,7 +1,7 @@
 //! Finds a restore point in the archived WAL. No catalog records their positions.
 
 use super::pgbackrest::PgBackRest;
-use super::plan::Lineage;
+use super::restore_plan::Lineage;
 use super::{Progress, process};
 use anyhow::bail;
 use primacy_postgres::{format_lsn, parse_lsn, segment_name};

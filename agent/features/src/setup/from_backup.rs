@@ -5,7 +5,7 @@
 use super::document::section;
 use crate::backup::catalog::{Origin, Stanza};
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::plan::{Lineage, Plan, Selection};
+use crate::backup::restore_plan::{Lineage, Plan, Selection};
 use crate::backup::secrets::Secrets;
 use crate::backup::target::{Target, time_text};
 use anyhow::{Context as _, anyhow, bail, ensure};

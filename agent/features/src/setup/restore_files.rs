@@ -4,7 +4,7 @@ use super::install::Installed;
 use crate::backup::Progress;
 use crate::backup::fallback::Files;
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::plan::Lineage;
+use crate::backup::restore_plan::Lineage;
 use anyhow::{Context as _, anyhow};
 use primacy_member::settings::backup::{Backup, config_path};
 use primacy_os::text_files;

@@ -1,7 +1,7 @@
 //! `restapi.allowlist`: the clients that may send requests that change something.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -16,10 +16,10 @@ pub struct Allowlist {
     pub members: bool,
 }
 
-pub(super) fn config(given: &raw::Restapi, errors: &mut Errors) -> Allowlist {
+pub(super) fn config(given: &keys::Restapi, errors: &mut Errors) -> Allowlist {
     let members = given.allowlist_include_members();
     let mut allowlist = Allowlist { members, ..Allowlist::default() };
-    for text in given.allowlist.clone().map(raw::OneOrMany::list).unwrap_or_default() {
+    for text in given.allowlist.clone().map(keys::OneOrMany::list).unwrap_or_default() {
         let is_host_name =
             text.contains(|letter: char| letter.is_ascii_alphabetic()) && !text.contains(['/', ' ', ':']);
         match parse_network(&text) {

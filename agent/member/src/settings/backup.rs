@@ -1,10 +1,10 @@
 //! Managed backups: `primacy.backup` in the dynamic configuration, and the settings of PostgreSQL that follow from it.
 
 use super::errors::Errors;
+use super::keys;
 use super::methods::{BootstrapMethod, Methods};
 use super::pki::Pki;
 use super::postgres::Postgres;
-use super::raw;
 use super::section::Section;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use primacy_tls::Secret;
@@ -66,7 +66,7 @@ impl Backup {
         if section.is_null() {
             return Ok(None);
         }
-        let given: raw::Backup = super::yaml::read(&section.to_string()).map_err(|invalid| invalid.0)?;
+        let given: keys::Backup = super::yaml::read(&section.to_string()).map_err(|invalid| invalid.0)?;
         let mut errors = Errors::default();
         let repository = errors.required("repository", given.repository.clone());
         let repository = repository.trim_end_matches('/').to_owned();
@@ -123,7 +123,7 @@ pub struct ConfiguredSecrets {
     pub dir: Option<PathBuf>,
 }
 
-pub(super) fn secrets(given: raw::BackupSecrets) -> ConfiguredSecrets {
+pub(super) fn secrets(given: keys::BackupSecrets) -> ConfiguredSecrets {
     ConfiguredSecrets {
         encryption_key: given.encryption_key.map(Secret),
         s3_key: given.s3_key.map(Secret),
@@ -176,7 +176,7 @@ fn interval(key: &str, text: &str, errors: &mut Errors) -> Option<Duration> {
     Some(parsed.unwrap_or_default())
 }
 
-fn options(given: &raw::Backup, repository: &str, errors: &mut Errors) -> BTreeMap<String, String> {
+fn options(given: &keys::Backup, repository: &str, errors: &mut Errors) -> BTreeMap<String, String> {
     let mut options =
         BTreeMap::from(DEFAULT_OPTIONS.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let mut set = |name: &str, value: &str| drop(options.insert(name.to_owned(), value.to_owned()));
@@ -260,7 +260,7 @@ pub fn config_path(postgres: &Postgres) -> PathBuf {
 
 /// Reads the section, and enables archiving if it is present. The user's own commands stay in effect.
 pub(super) fn apply(
-    bootstrap: &raw::Bootstrap,
+    bootstrap: &keys::Bootstrap,
     pki: Option<&Pki>,
     scope: &str,
     (postgres, methods): (&mut Postgres, &mut Methods),
@@ -299,7 +299,7 @@ fn own_program() -> Option<String> {
 
 /// The bootstrap method that `bootstrap.from_backup` stands for. Its commands name paths of this host.
 fn bootstrap_method(
-    bootstrap: &raw::Bootstrap,
+    bootstrap: &keys::Bootstrap,
     pki: Option<&Pki>,
     postgres: &Postgres,
     errors: &mut Errors,

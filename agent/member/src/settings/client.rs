@@ -1,6 +1,6 @@
 //! A client configuration: a file that only says how to reach the store and the REST API, as for patronictl.
 
-use super::raw;
+use super::keys;
 use std::str::FromStr;
 
 /// The options of a command that override or complete its configuration.
@@ -50,7 +50,7 @@ impl FromStr for StoreUrl {
 
 /// Applies the options, and returns whether `file` is a client configuration. Such a file gets placeholders for the keys
 /// that only a member has; [`Settings::client_only`](super::Settings::client_only) keeps commands from using them.
-pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<bool, String> {
+pub(super) fn apply(file: &mut keys::File, options: &ClientOptions) -> Result<bool, String> {
     if options.insecure {
         file.ctl.insecure = Some(true);
     }
@@ -62,14 +62,14 @@ pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<boo
     let from_variable = || options.store_variable.as_deref().map(StoreUrl::from_str).transpose();
     let store = options.store.clone().map_or_else(from_variable, |store| Ok(Some(store)));
     if let Some(store) = store.map_err(|why| format!("DCS_URL: {why}"))? {
-        file.etcd = raw::Etcd::default();
-        file.etcd3 = raw::Etcd::default();
-        file.consul = raw::Consul::default();
-        file.zookeeper = raw::ZooKeeper::default();
-        file.kubernetes = raw::Kubernetes::default();
+        file.etcd = keys::Etcd::default();
+        file.etcd3 = keys::Etcd::default();
+        file.consul = keys::Consul::default();
+        file.zookeeper = keys::ZooKeeper::default();
+        file.kubernetes = keys::Kubernetes::default();
         match store.scheme.as_str() {
             "consul" => file.consul.host = Some(store.host),
-            "zookeeper" => file.zookeeper.hosts = Some(raw::OneOrMany::One(store.host)),
+            "zookeeper" => file.zookeeper.hosts = Some(keys::OneOrMany::One(store.host)),
             _ => file.etcd3.host = Some(store.host),
         }
         file.namespace = store.namespace.or(file.namespace.take());
@@ -80,7 +80,7 @@ pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<boo
     }
     file.kubernetes.use_endpoints = None;
     file.name = Some("primacy-client".to_owned());
-    file.primacy = raw::Primacy::default();
+    file.primacy = keys::Primacy::default();
     file.restapi.listen = Some("127.0.0.1:1".to_owned());
     file.restapi.connect_address = None;
     file.postgresql.listen = Some("127.0.0.1:2".to_owned());

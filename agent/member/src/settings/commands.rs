@@ -1,14 +1,14 @@
 //! The user's callbacks and hooks.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use std::collections::BTreeMap;
 
 /// The program and arguments for each event, such as `on_role_change` or `pre_promote`.
 pub(super) type CallbackCommands = BTreeMap<String, Vec<String>>;
 
 /// Splits each command into words as a shell would. The member's own commands override the cluster-wide ones.
-pub(super) fn config(file: &raw::File, errors: &mut Errors) -> CallbackCommands {
+pub(super) fn config(file: &keys::File, errors: &mut Errors) -> CallbackCommands {
     let all = &file.bootstrap.dcs.postgresql;
     let own = &file.postgresql;
     let callbacks = all.callbacks.iter().chain(&own.callbacks);

@@ -3,7 +3,7 @@
 use super::address::parse_port;
 use super::errors::Errors;
 use super::etcd::endpoint;
-use super::raw::{self, OneOrMany};
+use super::keys::{self, OneOrMany};
 use super::store::{Consul, ConsulService, StoreKind, StoreSettings};
 use super::time::parse_duration;
 use primacy_tls::{Client, Files, Secret, ServerVerification};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 8500;
 
-pub(super) fn config(given: raw::Consul, errors: &mut Errors) -> StoreSettings {
+pub(super) fn config(given: keys::Consul, errors: &mut Errors) -> StoreSettings {
     let (endpoint, is_encrypted) = address(&given, errors);
     let service = given.register_service().then(|| service(&given, errors));
     // As in Patroni, a CA certificate enables verification.
@@ -44,7 +44,7 @@ fn list(given: Option<OneOrMany>) -> Vec<String> {
 }
 
 /// The agent's `host:port`, and whether it uses TLS. As in Patroni, `url` overrides the other keys, and `port` the port in `host`.
-fn address(given: &raw::Consul, errors: &mut Errors) -> (String, bool) {
+fn address(given: &keys::Consul, errors: &mut Errors) -> (String, bool) {
     if let Some(url) = text(given.url.clone()) {
         // Patroni ignores a path. A password may contain a slash, and must not be mistaken for a port and quoted in the error.
         let end =
@@ -66,7 +66,7 @@ fn address(given: &raw::Consul, errors: &mut Errors) -> (String, bool) {
     (address, given.scheme() == "https" || host.starts_with("https://"))
 }
 
-fn service(given: &raw::Consul, errors: &mut Errors) -> ConsulService {
+fn service(given: &keys::Consul, errors: &mut Errors) -> ConsulService {
     let interval = given.service_check_interval();
     let as_in_consul = || Duration::try_from(interval.parse::<jiff::SignedDuration>().ok()?).ok();
     let check_interval =

@@ -1,8 +1,8 @@
 //! Environment variables that override keys of the file. `PRIMACY_*` takes precedence over `PATRONI_*`.
 
+use super::keys::{Etcd, File, OneOrMany};
 use super::known::{self, Key};
 use super::programs::RENAMED;
-use super::raw::{Etcd, File, OneOrMany};
 use super::store_choice;
 use super::yaml::read;
 use serde_json::Value;

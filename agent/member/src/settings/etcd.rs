@@ -2,21 +2,21 @@
 
 use super::address::{Endpoint, parse_address};
 use super::errors::Errors;
+use super::keys;
 use super::lenient::Notes;
 use super::managed_etcd::ManagedEtcd;
-use super::raw;
 use super::store::{Srv, StoreKind, StoreSettings, StoreUser};
 use primacy_tls::{Client, Files, Secret, ServerVerification};
 
 /// Reads `etcd3`, or `etcd` if only that section has hosts. The agent uses API v3 in both cases.
 pub(super) fn config(
-    etcd3: raw::Etcd,
-    etcd: raw::Etcd,
+    etcd3: keys::Etcd,
+    etcd: keys::Etcd,
     managed: Option<ManagedEtcd>,
     errors: &mut Errors,
     notes: &mut Notes,
 ) -> StoreSettings {
-    let rank = |section: &raw::Etcd| (!section.hosts().is_empty(), section.srv.is_string());
+    let rank = |section: &keys::Etcd| (!section.hosts().is_empty(), section.srv.is_string());
     let (section, given) = match etcd3.hosts().is_empty() && rank(&etcd) > rank(&etcd3) {
         true => ("etcd", etcd),
         false => ("etcd3", etcd3),
@@ -87,7 +87,7 @@ pub(super) fn config(
 /// The domain and the suffix of the SRV records. As in Patroni, a proxy is the only endpoint.
 fn srv_records(
     section: &str,
-    given: &raw::Etcd,
+    given: &keys::Etcd,
     is_managed: bool,
     notes: &mut Notes,
 ) -> Option<(String, Option<String>)> {

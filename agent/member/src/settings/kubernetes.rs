@@ -1,12 +1,12 @@
 //! The `kubernetes` section.
 
 use super::errors::Errors;
-use super::raw::{self, Parameters};
+use super::keys::{self, Parameters};
 use super::store::{Kubernetes, RoleLabels, ServiceEndpoint, ServicePort, StoreKind, StoreSettings};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-pub(super) fn config(given: raw::Kubernetes, scope: &str, errors: &mut Errors) -> StoreSettings {
+pub(super) fn config(given: keys::Kubernetes, scope: &str, errors: &mut Errors) -> StoreSettings {
     for (key, name) in [("scope", scope), ("kubernetes.namespace", given.namespace())] {
         if !name.is_empty() && !is_object_name(name) {
             errors.push(format!(
@@ -48,7 +48,7 @@ fn entries(labels: &Parameters) -> BTreeMap<String, String> {
     labels.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect()
 }
 
-fn endpoint(given: &raw::Kubernetes, errors: &mut Errors) -> Option<ServiceEndpoint> {
+fn endpoint(given: &keys::Kubernetes, errors: &mut Errors) -> Option<ServiceEndpoint> {
     let port = |port: &Value| {
         let number = match &port.as_object()?.get("port") {
             Some(Value::String(text)) => text.parse().ok()?,

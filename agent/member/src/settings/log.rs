@@ -1,9 +1,9 @@
 //! The `log` section.
 
 use super::errors::Errors;
+use super::keys;
 use super::lenient::Notes;
 use super::log_layout::{self, Layout};
-use super::raw;
 use serde_json::{Map, Value};
 use std::path::PathBuf;
 use tracing::level_filters::LevelFilter;
@@ -77,7 +77,7 @@ pub struct LogFiles {
     pub mode: Option<u32>,
 }
 
-pub(super) fn config(log: &raw::Log, errors: &mut Errors, notes: &mut Notes) -> Log {
+pub(super) fn config(log: &keys::Log, errors: &mut Errors, notes: &mut Notes) -> Log {
     let json = match log.r#type() {
         "plain" => false,
         "json" => true,

@@ -2,8 +2,8 @@
 
 use super::address::{Address, parse_address};
 use super::errors::Errors;
+use super::keys;
 use super::postgres::Postgres;
-use super::raw;
 use super::rest::Rest;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use serde_json::Value;
@@ -38,9 +38,9 @@ pub struct ManagedEtcd {
 }
 
 /// Reads the section. `default_host` is the host of `restapi.connect_address`.
-fn config(given: raw::ManagedEtcd, default_host: &str, errors: &mut Errors) -> ManagedEtcd {
+fn config(given: keys::ManagedEtcd, default_host: &str, errors: &mut Errors) -> ManagedEtcd {
     let data_dir = errors.required("primacy.etcd.data_dir", given.data_dir.clone());
-    let defaults = raw::ManagedEtcd::default();
+    let defaults = keys::ManagedEtcd::default();
     let host = given.address.as_ref().map_or_else(|| default_host.to_owned(), |text| host(text, errors));
     let client_port = port("client_port", given.client_port(), defaults.client_port(), errors);
     let peer_port = port("peer_port", given.peer_port(), defaults.peer_port(), errors);
@@ -84,7 +84,7 @@ fn config(given: raw::ManagedEtcd, default_host: &str, errors: &mut Errors) -> M
 }
 
 /// Reads `primacy.etcd`, and supplies the keys that a member with managed etcd or a witness may omit.
-pub(super) fn prepare(file: &mut raw::File, document: &Value, errors: &mut Errors) -> Option<ManagedEtcd> {
+pub(super) fn prepare(file: &mut keys::File, document: &Value, errors: &mut Errors) -> Option<ManagedEtcd> {
     let rest = file.restapi.connect_address.as_ref().or(file.restapi.listen.as_ref());
     let rest_host = rest.and_then(|text| parse_address(text, 8008)).map(|address| address.host);
     let managed = file.primacy.etcd.take().map(|given| config(given, &rest_host.unwrap_or_default(), errors));
@@ -112,7 +112,7 @@ pub(super) fn prepare(file: &mut raw::File, document: &Value, errors: &mut Error
     managed
 }
 
-fn check_client(etcd3: &raw::Etcd, errors: &mut Errors) {
+fn check_client(etcd3: &keys::Etcd, errors: &mut Errors) {
     let is_set = |value: &Option<String>| value.as_ref().is_some_and(|text| !text.is_empty());
     let has_tls = etcd3.protocol.as_deref() == Some("https") || etcd3.hosts().concat().contains("https://");
     let files = [&etcd3.cacert, &etcd3.cert, &etcd3.key].map(is_set);

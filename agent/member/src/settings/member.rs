@@ -22,7 +22,7 @@ use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
-use super::{core_config, environment, etcd, literals, managed_etcd, passwords, raw, storage, store_choice};
+use super::{core_config, environment, etcd, keys, literals, managed_etcd, passwords, storage, store_choice};
 use primacy_config::sites;
 use primacy_core::policy::sites::CrossSite;
 use primacy_core::policy::standby_cluster::timelines_to_skip;
@@ -231,7 +231,7 @@ impl Settings {
 
 /// `store` is `None` for etcd.
 fn build(
-    mut file: raw::File,
+    mut file: keys::File,
     store: Option<StoreSettings>,
     document: &Value,
     mut ignored: Vec<String>,
@@ -329,7 +329,7 @@ fn build(
     })
 }
 
-fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {
+fn scope_and_name(file: &keys::File, errors: &mut Errors) -> (String, String) {
     let scope = errors.required("scope", file.scope.clone());
     if scope.contains('/') {
         errors.push("scope: must not contain a slash, because it is part of the keys in the store");
@@ -365,7 +365,7 @@ fn stale_route_timeout(text: &str, errors: &mut Errors) -> Span {
     micros.map_or(Span::ZERO, Span)
 }
 
-fn warming_rate(given: &raw::DynamicPrimacy, errors: &mut Errors) -> Option<u64> {
+fn warming_rate(given: &keys::DynamicPrimacy, errors: &mut Errors) -> Option<u64> {
     let megabytes = given.warm_rate_mb();
     if !(1..=100_000).contains(&megabytes) {
         errors.push(format!(
@@ -386,7 +386,7 @@ fn source_addresses(texts: &[String], errors: &mut Errors) -> Vec<IpAddr> {
 
 /// The extra options for `pg_basebackup` from the first section that has any. Options that the agent sets itself are
 /// added to `ignored` instead.
-fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -> Vec<String> {
+fn basebackup_options(sections: [&keys::Options; 2], ignored: &mut Vec<String>) -> Vec<String> {
     const SET_BY_AGENT: [&str; 14] = [
         "pgdata",
         "format",
@@ -403,7 +403,7 @@ fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -
         "slot",
         "create-slot",
     ];
-    let options = sections.map(raw::Options::list).into_iter().find(|options| !options.is_empty());
+    let options = sections.map(keys::Options::list).into_iter().find(|options| !options.is_empty());
     let name = |option: &String| option.split('=').next().unwrap_or_default().to_owned();
     let is_reserved = |option: &String| SET_BY_AGENT.contains(&name(option).as_str());
     let (reserved, others): (Vec<_>, Vec<_>) = options.into_iter().flatten().partition(is_reserved);
@@ -423,7 +423,7 @@ fn prefix(namespace: &str, scope: &str) -> String {
     prefix
 }
 
-fn retention(given: &raw::Aside, errors: &mut Errors) -> RetentionPolicy {
+fn retention(given: &keys::Aside, errors: &mut Errors) -> RetentionPolicy {
     let mut keep = RetentionPolicy::default();
     match given.keep() {
         0 => errors.push("primacy.aside.keep: must be at least 1, because the newest quarantined data directory is always kept"),

@@ -2,7 +2,7 @@
 //! `postgresql.create_replica_methods`.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use super::section::Section;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use serde_json::Value;
@@ -218,7 +218,7 @@ fn method_names(list: &Value) -> Vec<String> {
 }
 
 /// Reads the methods. Their sections can have any name, and are therefore taken from the `document`. A key of the member's own `postgresql` section replaces the cluster-wide one.
-pub(super) fn config(file: &raw::File, document: &Value, errors: &mut Errors) -> Methods {
+pub(super) fn config(file: &keys::File, document: &Value, errors: &mut Errors) -> Methods {
     let both = [&document["bootstrap"]["dcs"]["postgresql"], &document["postgresql"]];
     let given = both.iter().filter_map(|section| section.as_object()).flatten();
     let mut sections: Section = given

@@ -48,7 +48,7 @@ pub mod unsupported;
 mod watchdog;
 mod zookeeper;
 
-use primacy_config::{core_config, errors, files, known, parsed, raw, section, time, timing, unknown, yaml};
+use primacy_config::{core_config, errors, files, keys, known, parsed, section, time, timing, unknown, yaml};
 
 pub use address::{Address, Endpoint};
 pub use allowlist::Allowlist;

@@ -1,7 +1,7 @@
 //! The passwords that `primacy rotate` has generated. They are kept in `primacy.tls.dir` and override the configured ones,
 //! because the agent cannot write its configuration file.
 
-use super::raw;
+use super::keys;
 use primacy_os::format;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ impl Passwords {
 
 /// Replaces the passwords in `file`, and adds the overridden keys to `ignored`. Returns the alternative REST password.
 pub(super) fn apply(
-    file: &mut raw::File,
+    file: &mut keys::File,
     is_command: bool,
     ignored: &mut Vec<String>,
 ) -> Result<Option<String>, String> {
@@ -68,7 +68,7 @@ pub(super) fn apply(
     let rest = rotated.rest.as_ref().filter(|_| server.username.is_some());
     replace("restapi.authentication", &mut server.password, rest);
     replace("ctl.authentication", &mut client.password, rest.filter(|_| client.username == server.username));
-    let raw::Authentication { superuser, replication, rewind } = &mut file.postgresql.authentication;
+    let keys::Authentication { superuser, replication, rewind } = &mut file.postgresql.authentication;
     for (key, role, default) in [
         ("superuser", superuser, Some("postgres")),
         ("replication", replication, None),

@@ -2,7 +2,7 @@
 
 use super::address::{Address, parse_address};
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use primacy_core::Span;
 use primacy_core::policy::pooler::Options;
@@ -45,7 +45,7 @@ impl PgBouncer {
     }
 }
 
-pub(super) fn config(given: Option<&raw::PgBouncer>, errors: &mut Errors) -> Option<PgBouncer> {
+pub(super) fn config(given: Option<&keys::PgBouncer>, errors: &mut Errors) -> Option<PgBouncer> {
     let given = given?;
     let path = |text: &Option<String>| text.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);
     let trusted = path(&given.cacert);
@@ -117,7 +117,7 @@ fn databases(given: &[String], errors: &mut Errors) -> Vec<String> {
     databases
 }
 
-fn options(given: &raw::PgBouncer, errors: &mut Errors) -> Options {
+fn options(given: &keys::PgBouncer, errors: &mut Errors) -> Options {
     let mut options = Options::default();
     for (key, text, value) in [
         ("drain_timeout", &given.drain_timeout, &mut options.drain_timeout),

@@ -1,7 +1,7 @@
 //! The `primacy.tls` section: the certificates that this member issues to itself from the cluster CA.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -27,12 +27,12 @@ pub struct Pki {
 impl Pki {
     /// The settings for `dir`, with the default validity.
     pub fn new(dir: PathBuf, names: Vec<String>) -> Pki {
-        let validity = parse_duration(raw::Tls::default().validity()).expect("the default is a duration");
+        let validity = parse_duration(keys::Tls::default().validity()).expect("the default is a duration");
         Pki { dir, validity, names }
     }
 }
 
-pub(super) fn config(given: Option<&raw::Tls>, errors: &mut Errors) -> Option<Pki> {
+pub(super) fn config(given: Option<&keys::Tls>, errors: &mut Errors) -> Option<Pki> {
     let given = given?;
     let dir = PathBuf::from(errors.required("primacy.tls.dir", given.dir.clone()));
     let mut pki = Pki::new(std::path::absolute(&dir).unwrap_or(dir), given.names.clone().unwrap_or_default());

@@ -2,10 +2,10 @@
 
 use super::address::{Address, address, connect_address, parse_port};
 use super::errors::Errors;
+use super::keys;
 use super::known::RECOVERY;
 use super::lenient::Notes;
 use super::programs::{self, Programs};
-use super::raw;
 use crate::host::{directories, majors};
 use primacy_core::policy::reclone_space::Consent;
 use primacy_postgres::Version;
@@ -193,8 +193,8 @@ impl fmt::Debug for Login {
 
 /// Merges the member's `own` section over the cluster-wide one.
 pub(super) fn config(
-    own: raw::Postgresql,
-    bootstrap: &raw::Bootstrap,
+    own: keys::Postgresql,
+    bootstrap: &keys::Bootstrap,
     errors: &mut Errors,
     notes: &mut Notes,
 ) -> Postgres {
@@ -229,7 +229,7 @@ pub(super) fn config(
 }
 
 /// Merges two sets of parameters; the second takes precedence, and a null value removes a parameter.
-fn merged(sections: [&raw::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
+fn merged(sections: [&keys::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
     // PostgreSQL ignores the case of names.
     let given: BTreeMap<_, _> =
         sections.into_iter().flatten().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
@@ -264,7 +264,7 @@ fn check_parameter(name: &str, value: &str, errors: &mut Errors) {
 }
 
 /// The overrides for a primary and for a standby.
-fn by_role(own: &raw::Postgresql, all: &raw::DcsPostgresql, errors: &mut Errors) -> (ForRole, ForRole) {
+fn by_role(own: &keys::Postgresql, all: &keys::DcsPostgresql, errors: &mut Errors) -> (ForRole, ForRole) {
     let primary = ForRole {
         parameters: for_role([&all.parameters_primary, &own.parameters_primary], errors),
         hba: first_given([&own.pg_hba_primary, &all.pg_hba_primary]),
@@ -279,7 +279,7 @@ fn by_role(own: &raw::Postgresql, all: &raw::DcsPostgresql, errors: &mut Errors)
 }
 
 /// Merges role-specific parameters, and rejects those that must be the same for both roles.
-fn for_role(sections: [&raw::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
+fn for_role(sections: [&keys::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
     let parameters = merged(sections, errors);
     for name in
         ["archive_library", "restore_command"].into_iter().filter(|name| parameters.contains_key(*name))
@@ -295,7 +295,7 @@ fn first_given<const N: usize>(lists: [&Vec<String>; N]) -> Vec<String> {
 }
 
 fn postgres(
-    section: raw::Postgresql,
+    section: keys::Postgresql,
     programs: Programs,
     parameters: BTreeMap<String, String>,
     hba: Vec<String>,
@@ -365,7 +365,7 @@ const CHOICES: [(&str, &[&str]); 3] = [
 
 /// The superuser, replication and rewind roles.
 fn logins(
-    given: raw::Authentication,
+    given: keys::Authentication,
     kerberos_service: Option<&str>,
     errors: &mut Errors,
     notes: &mut Notes,
@@ -384,13 +384,13 @@ fn logins(
 /// Reads `postgresql.authentication.NAME`. `default` supplies the credentials if there is no user name, and the
 /// connection options if there are none.
 fn login(
-    mut role: raw::Role,
+    mut role: keys::Role,
     name: &'static str,
     default: Login,
     errors: &mut Errors,
     notes: &mut Notes,
 ) -> Login {
-    let given = raw::Role::CONNECTION.into_iter().filter_map(|key| Some((key, role.key(key)?.take()?)));
+    let given = keys::Role::CONNECTION.into_iter().filter_map(|key| Some((key, role.key(key)?.take()?)));
     let connection: Vec<_> = given.filter(|(_, value)| !value.is_empty()).collect();
     for (key, value) in &connection {
         let choices = CHOICES.iter().find(|(option, _)| option == key).map(|(_, choices)| *choices);

@@ -1,7 +1,7 @@
 //! The keys of the `postgresql` section that adjust how PostgreSQL's programs are run.
 
+use super::keys;
 use super::lenient::{self, Notes};
-use super::raw;
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub struct Programs {
 }
 
 /// Merges the member's `own` section over the cluster-wide one.
-pub(super) fn config(own: &raw::Postgresql, all: &raw::DcsPostgresql, notes: &mut Notes) -> Programs {
+pub(super) fn config(own: &keys::Postgresql, all: &keys::DcsPostgresql, notes: &mut Notes) -> Programs {
     macro_rules! merged {
         ($key:ident) => {
             match own.$key.is_null() {
@@ -89,7 +89,7 @@ fn names(given: &Value, notes: &mut Notes) -> BTreeMap<String, String> {
 
 fn rewind_options(key: &str, given: &Value, notes: &mut Notes) -> Vec<String> {
     let expected = "a list of options (name, or name: value)";
-    let options = notes.read(key, given, expected, |value| raw::Options::deserialize(value).ok());
+    let options = notes.read(key, given, expected, |value| keys::Options::deserialize(value).ok());
     let mut options = options.unwrap_or_default().list();
     options.retain(|option| {
         let name = option.split('=').next().unwrap_or_default();

@@ -3,8 +3,8 @@
 use super::address::{Address, Endpoint, address, connect_address};
 use super::allowlist::{self, Allowlist};
 use super::errors::Errors;
+use super::keys;
 use super::lenient::Notes;
-use super::raw;
 use crate::host::secret;
 use anyhow::Context as _;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -47,7 +47,7 @@ pub struct Rest {
     pub backlog: u32,
 }
 
-pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, notes: &mut Notes) -> Rest {
+pub(super) fn config(given: keys::Restapi, ctl: keys::Ctl, errors: &mut Errors, notes: &mut Notes) -> Rest {
     let allowlist = allowlist::config(&given, errors);
     let headers = headers(&given, errors, notes);
     let expected = "a cipher list that includes an ECDHE suite with AES-GCM or ChaCha20";
@@ -116,7 +116,7 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
 }
 
 /// The extra response headers. With TLS, `https_extra_headers` overrides headers of the same name.
-fn headers(given: &raw::Restapi, errors: &mut Errors, notes: &mut Notes) -> HeaderMap {
+fn headers(given: &keys::Restapi, errors: &mut Errors, notes: &mut Notes) -> HeaderMap {
     let for_tls = given.certfile.is_some().then_some(&given.https_extra_headers);
     let mut headers = HeaderMap::new();
     let server = |value: &Value| match value.as_str()?.to_ascii_lowercase().as_str() {
@@ -143,7 +143,7 @@ fn headers(given: &raw::Restapi, errors: &mut Errors, notes: &mut Notes) -> Head
 
 /// Builds the `Authorization` header. A user name or password alone is an error, because ignoring it would silently
 /// disable authentication.
-fn authentication(section: &str, given: raw::Credentials, errors: &mut Errors) -> Option<String> {
+fn authentication(section: &str, given: keys::Credentials, errors: &mut Errors) -> Option<String> {
     match (given.username, given.password) {
         (Some(username), Some(password)) => Some(basic(&username, &password)),
         (None, None) => None,

@@ -1,8 +1,8 @@
 //! The settings for replication slots.
 
 use super::errors::Errors;
+use super::keys::Dcs;
 use super::postgres::Postgres;
-use super::raw::Dcs;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use primacy_core::Span;
 use primacy_core::policy::slots::logical::Decoding;

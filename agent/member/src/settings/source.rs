@@ -2,8 +2,8 @@
 
 use super::client::ClientOptions;
 use super::files::text_at;
+use super::keys::Parameters;
 use super::member::Settings;
-use super::raw::Parameters;
 use super::section::Section;
 use super::yaml::read;
 use super::{masking, unsupported};

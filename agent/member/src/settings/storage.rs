@@ -1,13 +1,13 @@
 //! The keys of the `primacy` section that place the agent's files and govern a re-clone on a full volume.
 
 use super::errors::Errors;
+use super::keys;
 use super::postgres::Postgres;
-use super::raw;
 use primacy_core::policy::reclone_space::Consent;
 use std::path::PathBuf;
 
 /// Adds these keys to the settings of the instance, and checks its paths.
-pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mut Errors) -> Postgres {
+pub(super) fn config(section: &keys::Primacy, mut postgres: Postgres, errors: &mut Errors) -> Postgres {
     let mut directory = |key: &str, text: &Option<String>| {
         let path: PathBuf =
             PathBuf::from(text.as_ref().filter(|text| !text.is_empty())?).components().collect();

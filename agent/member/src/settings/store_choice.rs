@@ -3,12 +3,12 @@
 use super::errors::Errors;
 use super::store::StoreSettings;
 use super::unsupported::{self, Unsupported};
-use super::{consul, kubernetes, raw, zookeeper};
+use super::{consul, keys, kubernetes, zookeeper};
 use serde_json::Value;
 use std::mem::take;
 
 /// The sections with content, other than etcd's.
-fn sections(file: &raw::File, document: &Value) -> Vec<&'static str> {
+fn sections(file: &keys::File, document: &Value) -> Vec<&'static str> {
     let has_address = [
         ("consul", file.consul.host.is_some() || file.consul.url.is_some()),
         ("zookeeper", file.zookeeper.hosts.is_some()),
@@ -18,8 +18,8 @@ fn sections(file: &raw::File, document: &Value) -> Vec<&'static str> {
     has_address.into_iter().filter(is_set).map(|(name, _)| name).collect()
 }
 
-pub(super) fn has_etcd(file: &raw::File) -> bool {
-    let is_set = |etcd: &raw::Etcd| !etcd.hosts().is_empty() || !etcd.srv.is_null();
+pub(super) fn has_etcd(file: &keys::File) -> bool {
+    let is_set = |etcd: &keys::Etcd| !etcd.hosts().is_empty() || !etcd.srv.is_null();
     is_set(&file.etcd3) || is_set(&file.etcd) || file.primacy.etcd.is_some()
 }
 
@@ -32,7 +32,7 @@ fn two_stores(other: &str) -> String {
 /// Earlier releases ran an existing member whose file had another store beside etcd. That still works, but such a section is added to
 /// `unsupported`, because the cluster may be in that store.
 pub(super) fn other_than_etcd(
-    file: &mut raw::File,
+    file: &mut keys::File,
     document: &Value,
     unsupported: &mut Vec<Unsupported>,
     errors: &mut Errors,

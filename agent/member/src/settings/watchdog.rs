@@ -1,7 +1,7 @@
 //! The `watchdog` section.
 
 use super::errors::Errors;
-use super::raw;
+use super::keys;
 use primacy_core::{Config, Span};
 use primacy_guard::watchdog::{Margin, WatchdogConfig};
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ impl WatchdogPolicy {
 }
 
 /// The device, unless the watchdog is off.
-pub(super) fn device(given: &raw::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
+pub(super) fn device(given: &keys::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
     let mode = given.mode().to_ascii_lowercase();
     let required = match mode.as_str() {
         "off" | "false" | "no" | "disable" | "disabled" => return None,
@@ -51,14 +51,14 @@ pub(super) fn device(given: &raw::Watchdog, core: &Config, errors: &mut Errors) 
         }
     };
     let device = given.device.as_deref().filter(|device| !device.is_empty());
-    let device = PathBuf::from(device.unwrap_or(raw::Watchdog::default().device()));
+    let device = PathBuf::from(device.unwrap_or(keys::Watchdog::default().device()));
     Some(WatchdogConfig { device, authority: core.lease_duration().0, beyond: core.stop_budget.0, required })
 }
 
 /// Reads `driver`, `safety_margin` and `monitor`. A bad value of the first two is only a warning, because a member that has one
 /// must still start after an upgrade.
 pub(super) fn policy(
-    given: &raw::Watchdog,
+    given: &keys::Watchdog,
     warnings: &mut Vec<String>,
     errors: &mut Errors,
 ) -> WatchdogPolicy {

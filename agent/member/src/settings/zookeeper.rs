@@ -2,7 +2,7 @@
 
 use super::errors::Errors;
 use super::etcd::endpoint;
-use super::raw::{self, OneOrMany};
+use super::keys::{self, OneOrMany};
 use super::store::{Permission, StoreKind, StoreSettings, ZooKeeper};
 use primacy_tls::{Client, Files, Secret, ServerVerification};
 use serde::Deserialize as _;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 const DEFAULT_PORT: u16 = 2181;
 
-pub(super) fn config(given: raw::ZooKeeper, errors: &mut Errors) -> StoreSettings {
+pub(super) fn config(given: keys::ZooKeeper, errors: &mut Errors) -> StoreSettings {
     let hosts = given.hosts.clone().map(OneOrMany::list).unwrap_or_default().join(",");
     // As in a connect string, a path may follow the last host.
     let (hosts, chroot) = hosts.split_at(hosts.find('/').unwrap_or(hosts.len()));

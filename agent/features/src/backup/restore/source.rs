@@ -2,8 +2,8 @@
 
 use super::{POLL_INTERVAL, Site};
 use crate::backup::catalog::{Archive, Stanza};
-use crate::backup::plan::{CLOCK_MARGIN, Lineage};
 use crate::backup::protocol::Mark;
+use crate::backup::restore_plan::{CLOCK_MARGIN, Lineage};
 use crate::backup::target::Target;
 use anyhow::{Context as _, ensure};
 use primacy_member::settings::backup::stanza_generation;

@@ -1,6 +1,6 @@
 //! Starts PgBouncer's executable, and reads its log.
 
-use super::files::{Directory, Generator, MAIN_FILE};
+use super::ini_files::{Directory, Generator, MAIN_FILE};
 use crate::pooler::control::{Program, TIMEOUT};
 use crate::pooler::protocol::Roles;
 use anyhow::{Context as _, Result, bail};

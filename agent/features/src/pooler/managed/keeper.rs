@@ -1,8 +1,8 @@
 //! Keeps the files of a running PgBouncer current, and reads its pools.
 
 use super::child::try_settings;
-use super::files::{self, Contents, Generator};
-use super::pools;
+use super::ini_files::{self, Contents, Generator};
+use super::pool_metrics;
 use super::refused::RefusedRoles;
 use super::state::State;
 use crate::pooler::control::{Console, Program, TIMEOUT, Task, open_socket};
@@ -37,10 +37,10 @@ impl Inputs {
         let pooler = state.settings.borrow().clone();
         let proxy = state.live.get();
         try_blocking(move || {
-            let key = files::read_key(&pooler.key_file)?;
-            let ca = files::read_ca(&proxy)?;
+            let key = ini_files::read_key(&pooler.key_file)?;
+            let ca = ini_files::read_ca(&proxy)?;
             let named =
-                pooler.settings.iter().filter(|(name, _)| files::is_tls(name) && name.ends_with("_file"));
+                pooler.settings.iter().filter(|(name, _)| ini_files::is_tls(name) && name.ends_with("_file"));
             let tls_files = named.map(|(_, path)| std::fs::read(path).ok()).collect();
             anyhow::Ok(Inputs { key, ca, tls_files })
         })
@@ -112,7 +112,7 @@ impl<'a> Keeper<'a> {
         let mut settings = state.settings.subscribe();
         let mut is_requested = *settings.borrow() != self.settings;
         loop {
-            let pools = pools::from_rows(&limited(console.show("POOLS")).await?);
+            let pools = pool_metrics::from_rows(&limited(console.show("POOLS")).await?);
             limited(self.refused.check(state, &mut console, &pools)).await?;
             let reports = state.control.poolers.pgbouncer.reports.borrow().clone();
             state.health.send_modify(|health| {

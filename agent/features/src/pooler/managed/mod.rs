@@ -8,23 +8,23 @@
 //! | `keeper` | reloads PgBouncer when its roles, settings or certificates change |
 //! | `refused` | ends the wait of a client whose role the server refuses |
 //! | `child` | runs the executable, and reads its log |
-//! | `files` | PgBouncer's configuration |
+//! | `ini_files` | PgBouncer's configuration |
 //! | `state` | what these parts share |
-//! | `pools` | the pools, and their metrics |
+//! | `pool_metrics` | the pools, and their metrics |
 
 mod child;
-mod files;
+mod ini_files;
 mod keeper;
 mod leader;
-mod pools;
+mod pool_metrics;
 mod process;
 mod refused;
 mod state;
 
-pub(crate) use self::pools::add_metrics;
+pub(crate) use self::pool_metrics::add_metrics;
 pub(crate) use self::state::Health;
 
-use self::files::Directory;
+use self::ini_files::Directory;
 use self::state::State;
 use crate::pooler::control::Program;
 use crate::routing::discovery::Destinations;
@@ -107,7 +107,7 @@ async fn check_program(proxy: &Settings, mut pooler: PoolerSettings) -> anyhow::
     if primacy_os::command_user().is_some() {
         pooler.settings.retain(|name, _| !files::is_tls(name));
     }
-    child::try_settings(&program, proxy, &pooler, files::read_ca(proxy)?)
+    child::try_settings(&program, proxy, &pooler, ini_files::read_ca(proxy)?)
         .await
         .context("proxy.pooler.settings")
 }

@@ -1,6 +1,6 @@
 //! The state that the parts of a pooler share.
 
-use super::files::Directory;
+use super::ini_files::Directory;
 use crate::pooler::control::Shared;
 use crate::pooler::drain::Poolers;
 use crate::pooler::protocol::{Pool, Roles};
