@@ -101,7 +101,7 @@ fn from_stolon(
 }
 
 fn short_name(host: &str) -> &str {
-    &host.split('.').next().unwrap_or_default()
+    host.split('.').next().unwrap_or_default()
 }
 
 /// Removes the parameters that pg_auto_failover sets according to a node's role.

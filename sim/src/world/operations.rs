@@ -86,11 +86,10 @@ impl World {
         if now >= operation.start_by {
             return Err(Failure::TooLate);
         }
-        if operation.op.enables_writes() {
-            if self.step_guard(host, guard::Input::StartPrimary(operation.epoch)) != Some(Decision::Continue)
-            {
-                return Err(Failure::TooLate);
-            }
+        if operation.op.enables_writes()
+            && self.step_guard(host, guard::Input::StartPrimary(operation.epoch)) != Some(Decision::Continue)
+        {
+            return Err(Failure::TooLate);
         }
         let machine = &self.hosts[usize::from(host)].postgres;
         if !matches!(operation.op, Op::Probe | Op::Kill) && machine.hangs() {

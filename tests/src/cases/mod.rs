@@ -66,7 +66,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("standby-cluster", instance::standby_cluster::CASES),
     ("storage", instance::storage::CASES),
     ("topology", instance::topology::CASES),
-    ("managed-etcd-hosts", managed_etcd::hosts::CASES),
+    ("managed-etcd-hosts", managed_etcd::host_changes::CASES),
     ("managed-etcd-members", managed_etcd::members::CASES),
     ("managed-etcd", managed_etcd::operation::CASES),
     ("migrate", offline::CASES),

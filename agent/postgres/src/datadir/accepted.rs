@@ -110,7 +110,7 @@ impl AcceptedCopy {
     /// Writes it durably.
     ///
     /// # Errors
-    /// As [`files::replace`].
+    /// As [`primacy_os::files::replace`].
     pub async fn save(&self, copy: &Path) -> Result<(), Error> {
         files::persist(
             copy.join(ACCEPTED),

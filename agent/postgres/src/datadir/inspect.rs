@@ -127,7 +127,7 @@ impl Postgres {
     /// Writes the identity file durably.
     ///
     /// # Errors
-    /// As [`files::replace`].
+    /// As [`primacy_os::files::replace`].
     pub async fn set_identity(&self, identity: &Value) -> Result<(), Error> {
         files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await?;
         mark_identified(&self.setup().data_dir)

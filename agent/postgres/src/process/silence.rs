@@ -60,7 +60,7 @@ impl SenderWatch {
             let Some(sleeps) = proc::status(*pid).and_then(|status| status.voluntary_ctxt_switches) else {
                 return false;
             };
-            match sender.sleeps.replace(sleeps.clone()) {
+            match sender.sleeps.replace(sleeps) {
                 Some(before) if before == sleeps => {}
                 Some(_) => sender.heard_at = now,
                 None => sender.heard_at += now.duration_since(self.observed_at.unwrap_or(now)),

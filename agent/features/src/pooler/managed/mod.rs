@@ -97,7 +97,7 @@ impl Pooler {
 /// The reasons why a pooler with these `settings` could not run on this host, apart from its port.
 pub async fn check_pooler(proxy: &Settings, settings: &PoolerSettings) -> Vec<String> {
     let errors =
-        [files::read_key(&settings.key_file).err(), check_program(proxy, settings.clone()).await.err()];
+        [ini_files::read_key(&settings.key_file).err(), check_program(proxy, settings.clone()).await.err()];
     errors.into_iter().flatten().map(|error| format!("{error:#}")).collect()
 }
 
@@ -105,7 +105,7 @@ async fn check_program(proxy: &Settings, mut pooler: PoolerSettings) -> anyhow::
     let program = Program::find(pooler.program.as_deref()).context("proxy.pooler.program")?;
     // Root runs PgBouncer as another user than the service does, who cannot read the private keys.
     if primacy_os::command_user().is_some() {
-        pooler.settings.retain(|name, _| !files::is_tls(name));
+        pooler.settings.retain(|name, _| !ini_files::is_tls(name));
     }
     child::try_settings(&program, proxy, &pooler, ini_files::read_ca(proxy)?)
         .await
