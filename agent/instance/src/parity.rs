@@ -319,7 +319,7 @@ use Step::{
 
 #[test]
 fn crash_and_failover() {
-    if as_postgres("instance::parity::crash_and_failover") {
+    if as_postgres("parity::crash_and_failover") {
         let before = [Bootstrap(0), Join(1, 0), Join(2, 0), Write(0), Crash(0), Close(1), Promote(1, 3)];
         let after = [Follow(2, 1), Write(1), Start(0), Follow(0, 1), Write(1)];
         runtime().block_on(run_on_both(&[&before[..], &after].concat()));
@@ -328,7 +328,7 @@ fn crash_and_failover() {
 
 #[test]
 fn diverged_primary_follows_only_after_a_rewind() {
-    if as_postgres("instance::parity::diverged_primary_follows_only_after_a_rewind") {
+    if as_postgres("parity::diverged_primary_follows_only_after_a_rewind") {
         let before = [Bootstrap(0), Join(1, 0), Close(1), Write(0), Crash(0), Promote(1, 2), Write(1)];
         let after = [Start(0), Follow(0, 1), Crash(0), Rewind(0, 1), Start(0), Follow(0, 1), Write(1)];
         runtime().block_on(run_on_both(&[&before[..], &after].concat()));
@@ -337,7 +337,7 @@ fn diverged_primary_follows_only_after_a_rewind() {
 
 #[test]
 fn diverged_standby_follows_only_after_a_rewind() {
-    if as_postgres("instance::parity::diverged_standby_follows_only_after_a_rewind") {
+    if as_postgres("parity::diverged_standby_follows_only_after_a_rewind") {
         let before = [Bootstrap(0), Join(1, 0), Join(2, 0), Close(1), Write(0), Crash(0), Promote(1, 2)];
         let after = [Follow(2, 1), Crash(2), Rewind(2, 1), Start(2), Follow(2, 1)];
         runtime().block_on(run_on_both(&[&before[..], &after].concat()));
@@ -346,7 +346,7 @@ fn diverged_standby_follows_only_after_a_rewind() {
 
 #[test]
 fn clean_switchover() {
-    if as_postgres("instance::parity::clean_switchover") {
+    if as_postgres("parity::clean_switchover") {
         let before =
             [Bootstrap(0), Join(1, 0), Write(0), Stop(0), Close(1), Promote(1, 2), Start(0), Follow(0, 1)];
         let after = [Write(1), Stop(1), Start(1), Close(0), Promote(0, 5), Follow(1, 0), Stop(1), Write(0)];
@@ -356,7 +356,7 @@ fn clean_switchover() {
 
 #[test]
 fn restart_in_place() {
-    if as_postgres("instance::parity::restart_in_place") {
+    if as_postgres("parity::restart_in_place") {
         let steps = [
             Bootstrap(0),
             Join(1, 0),
@@ -376,7 +376,7 @@ fn restart_in_place() {
 /// it.
 #[test]
 fn commit_with_cancelled_wait() {
-    if as_postgres("instance::parity::commit_with_cancelled_wait") {
+    if as_postgres("parity::commit_with_cancelled_wait") {
         let before = [Bootstrap(0), Join(1, 0), Require(0, 1), Write(0), Crash(1), Unconfirmed(0)];
         runtime().block_on(run_on_both(&[&before[..], &[Start(1), Crash(0), Start(0)]].concat()));
     }
