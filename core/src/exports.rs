@@ -12,8 +12,8 @@ pub use crate::protocol::status::Status;
 pub use crate::protocol::timer::Timer;
 pub use crate::state::role::Role;
 pub use crate::types::{
-    ClusterFacts, Config, ConfigError, DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId,
-    Position, RequestId, Revision, Span, Strict, SystemId, Time,
+    ClusterFacts, Config, ConfigError, DataDirId, Epoch, Fitness, Incarnation, Lsn, MachineId, Name, Nonce,
+    OpId, Position, RequestId, Revision, Span, Strict, SystemId, Time,
 };
 
 /// The outputs of a node, and its replies to commands.

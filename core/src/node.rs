@@ -15,8 +15,8 @@ use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    cut_off, early_failover, election, failsafe, lease, maintenance, operator, procedure, rejoin, rollback,
-    routing, sites, status, successor,
+    cut_off, early_failover, early_suspension, election, failsafe, fitness, lease, maintenance, operator,
+    procedure, rejoin, rollback, routing, sites, status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -24,7 +24,7 @@ use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{ClusterFacts, Config, Epoch, Incarnation, LastSeen, Lsn, Name, OpId, Time};
+use crate::types::{ClusterFacts, Config, Epoch, Fitness, Incarnation, LastSeen, Lsn, Name, OpId, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -109,6 +109,21 @@ impl Node {
     /// The service that this member offers to [proxies](crate::policy::routing) at `now`.
     pub fn offer(&self, now: Time) -> Offer {
         routing::offer(&self.state, now)
+    }
+
+    /// The last [`Finding::Fitness`](crate::Finding::Fitness).
+    pub fn fitness(&self) -> Fitness {
+        fitness::own(&self.state)
+    }
+
+    /// Whether the fitness of this standby and of its leader permits reads.
+    pub fn serves_reads(&self) -> bool {
+        fitness::serves_reads(&self.state)
+    }
+
+    /// Whether this unfit primary expects a fitter standby to take over. It should admit no clients and rebuild no index meanwhile.
+    pub fn awaits_fitter_standby(&self, now: Time) -> bool {
+        fitness::awaits_fitter_standby(&self.state, now)
     }
 
     /// The current role.
@@ -253,6 +268,11 @@ impl Node {
     /// its expired [`lease`](Self::lease) until then.
     pub fn suspended_until(&self) -> Option<Time> {
         self.state.lease.suspended_until()
+    }
+
+    /// Whether PostgreSQL is suspended, at the kill deadline or [before it](crate::Output::SuspendEarly).
+    pub fn is_suspended(&self) -> bool {
+        early_suspension::is_suspended(&self.state)
     }
 
     /// Whether a heartbeat is in flight.

@@ -132,7 +132,7 @@ sections! {
         pub Text: restore_stall_timeout = "10min", suspend_timeout = "30s";
         pub Lenient.expects(Shape::Text): pooler_key_file;
         pub Count: disk_reserve_mb = 0;
-        pub Flag: require_proxy_source = false, forward_postgres_log = false;
+        pub Flag: require_proxy_source = true, forward_postgres_log = false;
         pub BackupSecrets: backup_secrets;
     }
 
@@ -177,7 +177,7 @@ sections! {
         pub Flag.env(): allowlist_include_members = false;
         pub TextMap.env(): http_extra_headers, https_extra_headers;
         pub Credentials: authentication;
-        pub Flag: mask_config = false;
+        pub Flag: mask_config = true;
         Ignored: thread_pool_size;
     }
 

@@ -4,7 +4,7 @@ use primacy_core::Name;
 use serde_json::Value;
 
 /// The boolean tags that are read here.
-const FLAGS: [&str; 3] = ["clonefrom", "noloadbalance", "nostream"];
+const FLAGS: [&str; 4] = ["allow_stale_reads", "clonefrom", "noloadbalance", "nostream"];
 
 /// The value of a boolean tag. Templates often quote it.
 pub fn flag(value: &Value) -> Option<bool> {

@@ -54,6 +54,10 @@ pub trait Postgres {
     fn suspend(&self, _epoch: Epoch, _until: Time) -> impl Future<Output = Guard> {
         ready(Guard::Idle)
     }
+    /// Makes the guard begin or end an early suspension, and completes once it has.
+    fn suspend_early(&self, _is_suspended: bool) -> impl Future<Output = ()> {
+        ready(())
+    }
     /// Called when [`arm`](Postgres::arm) times out. Returns the last acknowledged state if the guard is merely slow, or
     /// `None` if it must count as lost.
     fn busy_guard(&self) -> Option<Guard> {

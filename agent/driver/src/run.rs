@@ -39,6 +39,7 @@ where
                 Output::Event(event) => io.tell(now, &event),
                 Output::Exit => exit = true,
                 Output::Suspend { epoch, until } => tasks.suspend(epoch, until),
+                Output::SuspendEarly(is_suspended) => tasks.suspend_early(is_suspended),
                 Output::Ask(inquiry) => tasks.ask(inquiry),
             }
         }

@@ -6,6 +6,7 @@ use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{Command, Epoch, Guard, Input, Node, OpId, RequestId, Time};
+use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -22,6 +23,8 @@ pub(crate) struct Tasks<'a, C, S, P, O> {
     arming: Option<Pending<'a, Guard>>,
     /// The kill deadline to send once the guard has acknowledged the previous one. A newer one replaces it.
     next_kill_deadline: Option<KillDeadline>,
+    /// The requests to begin or end an early suspension. They are sent in order.
+    early_suspensions: VecDeque<Pending<'a, ()>>,
     store_requests: Vec<Pending<'a, (OpId, Response)>>,
     operation: Option<Pending<'a, (OpId, OperationResult)>>,
     wake: Option<(Time, Pending<'a, ()>)>,
@@ -51,6 +54,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             guard: Box::pin(postgres.guard()),
             arming: None,
             next_kill_deadline: None,
+            early_suspensions: VecDeque::new(),
             store_requests: Vec::new(),
             operation: None,
             wake: None,
@@ -122,6 +126,11 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         self.send_kill_deadline(epoch, until, true);
     }
 
+    pub(crate) fn suspend_early(&mut self, is_suspended: bool) {
+        let postgres = self.postgres;
+        self.early_suspensions.push_back(Box::pin(async move { postgres.suspend_early(is_suspended).await }));
+    }
+
     fn send_kill_deadline(&mut self, epoch: Epoch, until: Time, is_suspension: bool) {
         let ack_deadline = self.clock.now() + ARM_TIMEOUT;
         self.next_kill_deadline = Some(KillDeadline { epoch, until, is_suspension, ack_deadline });
@@ -152,6 +161,9 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
     /// has already switched to the new settings, and no operation may be polled until the node has them too.
     pub(crate) async fn next(&mut self) -> Input {
         poll_fn(|cx| {
+            while self.early_suspensions.front_mut().is_some_and(|sent| sent.as_mut().poll(cx).is_ready()) {
+                self.early_suspensions.pop_front();
+            }
             if let Poll::Ready(input) = self.other_input.as_mut().poll(cx) {
                 self.other_input = Box::pin(self.io.next_input());
                 return Poll::Ready(input);

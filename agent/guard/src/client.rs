@@ -161,6 +161,17 @@ impl Client {
         self.request(Request::Suspend { epoch, until }, deadline).await
     }
 
+    /// Begins or ends an early suspension. A guard of an earlier release lets PostgreSQL run until the kill deadline.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn suspend_early(&self, is_suspended: bool, deadline: Instant) -> Result<(), Error> {
+        if self.version() >= 5 {
+            self.request(Request::SuspendEarly(is_suspended), deadline).await?;
+        }
+        Ok(())
+    }
+
     /// The guard's protocol version; 1 until it has answered.
     pub fn version(&self) -> u32 {
         locked(&self.shared).version.unwrap_or(1)

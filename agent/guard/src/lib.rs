@@ -36,6 +36,7 @@ pub mod kernel;
 pub mod kill;
 mod load;
 mod log;
+pub mod permissions;
 pub mod priority;
 pub mod proc;
 pub mod protocol;

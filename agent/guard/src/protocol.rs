@@ -8,7 +8,7 @@ use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version of this build.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 
 /// The form of the state that a guard of this build passes to its next program. Increase it if an earlier release would
 /// misread the state.

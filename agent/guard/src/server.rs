@@ -18,6 +18,7 @@ use crate::exec;
 use crate::kill::{Instance, STILL_EXITING};
 use crate::load::Load;
 use crate::log;
+use crate::permissions;
 use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{GuardMessage, Response, VERSION};
@@ -93,6 +94,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     );
     install_signal_handlers();
     exec::release_signals();
+    report_permissions();
     let mut guard = match handover {
         Some(handover) => Guard::resume(options, handover)?,
         None => Guard::new(options, lock(&options.run_dir)?)?,
@@ -144,6 +146,18 @@ fn install_signal_handlers() {
     // unnoticed.
     // SAFETY: this restores the default action and installs no handler.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+}
+
+/// Logs what a system call filter prevents, before it matters.
+fn report_permissions() {
+    if !permissions::can_silence() {
+        log::emit("pidfd_getfd is denied, so clients will not notice a suspension of PostgreSQL");
+    }
+    if !permissions::can_trace() {
+        log::emit(
+            "ptrace is denied, so without a cgroup PostgreSQL is killed at the kill deadline instead of suspended",
+        );
+    }
 }
 
 /// Logs the failure of an optional setup step.
@@ -496,6 +510,9 @@ impl Guard {
             Request::Release => self.release().map(|()| None),
             Request::Suspend { epoch, until } => {
                 self.extend_suspension(Epoch(epoch), Time(until)).map(|()| None)
+            }
+            Request::SuspendEarly(is_suspended) => {
+                self.request(Input::SuspendEarly(is_suspended)).map(|()| None)
             }
             Request::Upgrade(upgrade) => {
                 self.upgrade = Some((id, upgrade));

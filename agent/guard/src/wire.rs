@@ -37,6 +37,8 @@ pub enum Request {
         /// The end of the suspension, in microseconds of `CLOCK_BOOTTIME`.
         until: u64,
     },
+    /// Since version 5. Stops PostgreSQL before the kill deadline, or lets it run again.
+    SuspendEarly(bool),
     /// A request of a later version.
     #[serde(untagged)]
     Unknown(serde_json::Value),

@@ -20,6 +20,9 @@ use std::time::UNIX_EPOCH;
 /// The pause before the sessions that were in a transaction are examined again, and after an error.
 const INTERVAL: Span = Span::secs(1);
 
+const REASON: &str = "ended client sessions on this former primary, so that writers reconnect to its successor; see \
+                      primacy.stale_route_timeout";
+
 /// The content of [`names::ROUTED`]. There is no file for [`Stage::Clear`].
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -48,7 +51,7 @@ pub(crate) async fn run(ctx: Context) {
             );
         }
         let Stage::Ending(cutoff) = stage else { continue };
-        match end_sessions(&ctx, &node, cutoff).await {
+        match end_sessions(&ctx, &node, cutoff, REASON).await {
             Ok(true) => tracker.sessions_ended(),
             Err(error) if errors.is_due(now(), "sessions").is_some() => {
                 tracing::warn!(%error, "could not end the client sessions of this former primary; trying again");
@@ -59,7 +62,12 @@ pub(crate) async fn run(ctx: Context) {
 }
 
 /// Returns whether no session from before `cutoff` is left.
-async fn end_sessions(ctx: &Context, node: &Node, cutoff: WallTime) -> Result<bool, Error> {
+pub(crate) async fn end_sessions(
+    ctx: &Context,
+    node: &Node,
+    cutoff: WallTime,
+    reason: &str,
+) -> Result<bool, Error> {
     if !matches!(node.instance(), Instance::Standby { ready: true, .. })
         || ctx.status.details.get().rejects_connections
     {
@@ -68,12 +76,7 @@ async fn end_sessions(ctx: &Context, node: &Node, cutoff: WallTime) -> Result<bo
     let members = Vec::from_iter(node.view().members.keys().map(Name::as_str));
     let sessions = ctx.postgres.end_sessions_before(cutoff.0, &members, probe_deadline()).await?;
     if sessions.ended > 0 {
-        tracing::info!(
-            sessions = sessions.ended,
-            in_transaction = sessions.busy,
-            "ended client sessions on this former primary, so that writers reconnect to its successor; see \
-             primacy.stale_route_timeout"
-        );
+        tracing::info!(sessions = sessions.ended, in_transaction = sessions.busy, "{reason}");
     }
     Ok(sessions.busy == 0)
 }

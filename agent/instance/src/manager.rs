@@ -8,14 +8,14 @@ use crate::operations::{Executor, examine};
 use crate::reconfigure::Reconfigurer;
 use crate::replication::{Follower, SlotManager, member_addresses, reconnection, replay_check};
 use crate::timing::{RETRY_INTERVAL, probe_deadline};
-use crate::{adapter, archive, former_primary};
+use crate::{adapter, archive, former_primary, freshness, manual_start};
 use anyhow::Context as _;
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{
     Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
 use primacy_core::rebuild::LastSeen;
-use primacy_core::{Epoch, Guard, Lsn, Span, Time};
+use primacy_core::{Epoch, Guard, Lsn, Node, Span, Time};
 use primacy_guard::client::Location;
 use primacy_guard::server::Options;
 use primacy_member::host::clock::{sleep, sleep_until};
@@ -68,6 +68,8 @@ impl InstanceManager {
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
         spawn_permanent(former_primary::run(ctx.clone()));
+        spawn_permanent(freshness::run(ctx.clone()));
+        spawn_permanent(manual_start::run(ctx.clone()));
 
         spawn_permanent(kept_wal::run(ctx.clone()));
         spawn_permanent(replay_check::run(ctx.clone()));
@@ -161,7 +163,7 @@ impl InstanceManager {
 
     /// Waits while PostgreSQL is suspended. A probe would find it hung and its standbys silent.
     async fn await_resumption(&self) {
-        while self.ctx.with_node(|node| node.suspended_until().is_some()) == Some(true) {
+        while self.ctx.status.node_is(Node::is_suspended) {
             self.monitor.mark_changed();
             sleep(RETRY_INTERVAL).await;
         }
@@ -179,6 +181,7 @@ impl InstanceManager {
 
 impl primacy_driver::Postgres for InstanceManager {
     async fn perform(&self, operation: Operation) -> OperationResult {
+        self.executor.operation_ended();
         let _activity = self.executor.publish_activity(&operation.op);
         self.monitor.operation_began(&operation.op);
         let failure = tokio::select! {
@@ -209,6 +212,7 @@ impl primacy_driver::Postgres for InstanceManager {
     }
 
     async fn report(&self) -> Observation {
+        self.executor.operation_ended();
         tokio::select! {
             biased;
             () = self.guard.postmaster_exit() => self.monitor.mark_changed(),
@@ -248,6 +252,10 @@ impl primacy_driver::Postgres for InstanceManager {
 
     async fn suspend(&self, epoch: Epoch, until: Time) -> Guard {
         self.guard.suspend(epoch, until).await
+    }
+
+    async fn suspend_early(&self, is_suspended: bool) {
+        self.guard.suspend_early(is_suspended).await;
     }
 
     fn busy_guard(&self) -> Option<Guard> {

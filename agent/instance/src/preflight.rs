@@ -33,9 +33,31 @@ pub async fn check_data_version(settings: &Settings) -> anyhow::Result<PathBuf> 
     Ok(bin_dir)
 }
 
-/// Fails if an unsupported key prevents joining a cluster or, if `bootstraps` is set, creating one.
+/// Fails if an unsupported key prevents joining a cluster or, if `bootstraps` is set, creating one. A new cluster also refuses
+/// the passwords of the example file.
 pub fn check_keys(settings: &Settings, bootstraps: bool) -> anyhow::Result<()> {
-    refuse(settings.unsupported.iter().filter(|key| bootstraps || key.prevents == Prevents::Joining))
+    refuse(settings.unsupported.iter().filter(|key| bootstraps || key.prevents == Prevents::Joining))?;
+    if bootstraps { refuse(&published_passwords(settings)) } else { Ok(()) }
+}
+
+/// Describes each password that was copied from the example file or the manual.
+fn published_passwords(settings: &Settings) -> Vec<String> {
+    const PUBLISHED: [&str; 4] = ["change me", "change me too", "change me as well", "and change me"];
+    let postgres = &settings.postgres;
+    let rest_password = settings.rest.login().map(|(_, password)| password);
+    let passwords = [
+        ("postgresql.authentication.superuser", postgres.superuser.password.as_deref()),
+        ("postgresql.authentication.replication", postgres.replication.password.as_deref()),
+        ("postgresql.authentication.rewind", postgres.rewind.password.as_deref()),
+        ("restapi.authentication", rest_password.as_deref()),
+    ];
+    let published = passwords.into_iter().filter(|(_, it)| it.is_some_and(|it| PUBLISHED.contains(&it)));
+    let describe = |(key, _)| {
+        format!(
+            "{key}.password: this is the example's password; set your own, such as the output of `openssl rand -hex 24`"
+        )
+    };
+    published.map(describe).collect()
 }
 
 /// Whether the data directory has been initialized.

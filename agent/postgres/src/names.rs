@@ -27,6 +27,8 @@ pub const RECOVERED: &str = "primacy-recovered.json";
 pub(crate) const SYNC_CONF: &str = "primacy.acks.conf";
 /// Sets the upstream server and `restore_command`, and suspends archiving. Included by `postgresql.conf`.
 pub(crate) const SOURCES_CONF: &str = "primacy.source.conf";
+/// The configuration file of a server that the agent starts. It includes `postgresql.conf`, and adds `listen_addresses`.
+pub const SERVER_CONF: &str = "primacy.server.conf";
 /// The user's original `postgresql.conf`. Included by the generated one.
 pub const BASE_CONF: &str = "postgresql.base.conf";
 /// The user's original `pg_ident.conf`, while a generated one replaces it.
@@ -39,7 +41,7 @@ pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
 pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
 /// Marks restored or upgraded data, until its first leader has settled the record of the logical slots, or it follows a leader.
 pub const RESTORED: &str = "primacy.restored";
-/// Lists the indexes whose collation has changed in a major upgrade.
+/// Lists the indexes whose collation has changed in a major upgrade by release 0.4.0.
 pub(crate) const REINDEX: &str = "primacy.reindex.json";
 /// The files that the agent writes periodically to check that storage responds.
 pub const STORAGE_PROBES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];
@@ -129,6 +131,8 @@ pub(crate) const INITDB_PASSWORD: &str = "initdb.password";
 pub(crate) const REJECT_ALL_HBA: &str = "pg_hba.recovery";
 /// The parameters that name paths on this host. A backup lacks this file, so it can be restored on any host.
 pub(crate) const PATHS_CONF: &str = "paths.conf";
+/// Sets `listen_addresses` for a server that the agent has not started, while that is permitted.
+pub(crate) const LISTEN_CONF: &str = "listen.conf";
 /// The parameters that logical slots need.
 pub(crate) const SLOTS_CONF: &str = "slots.conf";
 /// The parameters that stop writes. The file is empty unless a volume is full.

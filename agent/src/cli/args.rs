@@ -629,6 +629,9 @@ pub(crate) struct EditArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
+    /// Remove standby_cluster although the other site may still be writable, or have commits that this one lacks
+    #[arg(long)]
+    pub accept_loss: bool,
 }
 
 /// The arguments of `reload`.

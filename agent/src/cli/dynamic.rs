@@ -1,11 +1,14 @@
 //! `primacy show-config` and `primacy edit-config`.
 
-use super::args::{Cluster, EditArgs, FormatArgs, Output};
+use super::args::{EditArgs, FormatArgs, Output};
+use super::cluster::read_cluster;
 use super::cluster::{settings, source, store_client};
 use super::failure::Failure;
+use super::standby_cluster::{Consent, confirm_promotion};
 use super::terminal::{confirm, notify, print, read_input, tsv, yaml};
 use primacy_features::config_change::{ignored_in_dynamic, validate_dynamic};
-use primacy_member::settings::{Section, Settings, document, patch};
+use primacy_member::settings::StandbyCluster;
+use primacy_member::settings::{Section, document, patch};
 use primacy_store::StoreClient;
 use primacy_store::records::dynamic_config::{Change, ChangeError, Stored, change, read};
 use serde_json::Value;
@@ -30,7 +33,8 @@ pub(super) async fn show(args: &FormatArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
-    let client = store_client(&settings(&args.cluster)?)?;
+    let settings = settings(&args.cluster)?;
+    let client = store_client(&settings)?;
     let before = stored(&client).await?;
     let after = edited_config(args, &before.section)?;
     let lines = differences(&before.section, &after);
@@ -40,7 +44,12 @@ pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
     if !args.quiet {
         lines.iter().for_each(|line| notify(line));
     }
-    confirm(args.force, "Apply these changes?")?;
+    if follows_upstream(&before.section) && !follows_upstream(&after) {
+        let consent = Consent { force: args.force, accept_loss: args.accept_loss };
+        confirm_promotion(&settings, &read_cluster(&settings).await?, consent).await?;
+    } else {
+        confirm(args.force, "Apply these changes?")?;
+    }
     let source = source(&args.cluster);
     let replace = Change::Replace(after, Some(before.revision));
     let after = change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
@@ -52,6 +61,11 @@ pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
         notify("the cluster is in maintenance mode; the new ttl takes effect after `primacy resume`");
     }
     print("changed the dynamic configuration")
+}
+
+/// Whether the configuration is that of a standby cluster.
+fn follows_upstream(section: &Section) -> bool {
+    section.get("standby_cluster").is_some_and(|value| !matches!(StandbyCluster::parse(value), Ok(None)))
 }
 
 async fn stored(client: &StoreClient) -> Result<Stored, Failure> {
@@ -160,13 +174,6 @@ fn flat(section: &Section) -> BTreeMap<String, String> {
         }
     }
     all
-}
-
-/// Validates `changes`, and merges them into the dynamic configuration.
-pub(super) async fn store(cluster: &Cluster, settings: &Settings, changes: Section) -> Result<(), Failure> {
-    let source = source(cluster);
-    let validate = |before, after| validate_dynamic(&source, before, after);
-    Ok(change(&store_client(settings)?, Change::Patch(changes), validate).await.map(drop)?)
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use super::survey::contact_members;
 use super::switchover::report;
 use super::terminal::confirm_loss;
 use primacy_features::command::preconditions::ForcedFailover;
-use primacy_member::http::{self, Answer, Outcome};
+use primacy_features::command::request;
+use primacy_member::http::{Answer, Outcome};
 use primacy_member::settings::{STORE, Settings};
 use primacy_store::peer::contact::{Contact, Contacts};
 use primacy_store::records::directory::{Contents, Member};
@@ -92,7 +93,7 @@ async fn request(
 ) -> Result<Answer, Failure> {
     let address = endpoint(contents, name)?;
     let body = json!({"candidate": name, "consent": consent, "exclude": args.exclude}).to_string();
-    let response = http::command(&settings.rest, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
+    let response = request::post(settings, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
     response.map_err(|error| Failure::request_failed(&address, error))
 }
 

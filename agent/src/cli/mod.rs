@@ -7,6 +7,7 @@ pub(crate) mod arguments;
 mod backup;
 mod backup_args;
 mod cluster;
+mod config_patch;
 mod connecting;
 mod doctor;
 mod dsn;

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn pause(args: &PauseArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    super::dynamic::store(&args.cluster, &settings, enable(args.until, args.reason.as_deref())).await?;
+    super::config_patch::store(&args.cluster, &settings, enable(args.until, args.reason.as_deref())).await?;
     wait_for_members(&settings, true).await?;
     let end = args.until.map_or_else(|| "`primacy resume`".to_owned(), |until| until.to_string());
     print(&format!("maintenance mode is on: no automatic failover, start or stop of PostgreSQL until {end}"))
@@ -26,7 +26,7 @@ pub(super) async fn pause(args: &PauseArgs) -> Result<(), Failure> {
 
 pub(super) async fn resume(cluster: &Cluster) -> Result<(), Failure> {
     let settings = settings(cluster)?;
-    super::dynamic::store(cluster, &settings, disable()).await?;
+    super::config_patch::store(cluster, &settings, disable()).await?;
     wait_for_members(&settings, false).await?;
     print("maintenance mode is off: automatic failover is active")
 }

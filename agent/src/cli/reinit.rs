@@ -7,7 +7,9 @@ use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::switchover::report;
 use super::terminal::{confirm, confirm_loss, notify, print_line};
+use primacy_features::command::request;
 use primacy_member::http::{self, Answer};
+use primacy_member::settings::Settings;
 use primacy_member::settings::{Endpoint, Rest};
 use serde_json::json;
 use std::ops::ControlFlow;
@@ -23,12 +25,18 @@ pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
     let targets = members(&snapshot.contents, &names, Role::Any)?;
     contact_members(&settings, &snapshot, None).await;
     for (name, address) in targets {
-        reinit(args, &settings.rest, &name, &address).await?;
+        reinit(args, &settings, &name, &address).await?;
     }
     Ok(())
 }
 
-async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) -> Result<(), Failure> {
+async fn reinit(
+    args: &ReinitArgs,
+    settings: &Settings,
+    name: &str,
+    address: &Endpoint,
+) -> Result<(), Failure> {
+    let rest = &settings.rest;
     let fate = if args.delete_old_data {
         "is deleted, with its older ones, if the clone needs their space"
     } else {
@@ -38,7 +46,7 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
     confirm(args.force || args.accept_loss, &format!("Re-clone {name}?"))?;
     let request = async |consent: bool| {
         let body = json!({"consent": consent, "from_leader": args.from_leader, "delete_old_data": args.delete_old_data}).to_string();
-        let response = http::command(rest, address, "/reinitialize", &body, http::RESPONSE_TIMEOUT).await;
+        let response = request::post(settings, address, "/reinitialize", &body, http::RESPONSE_TIMEOUT).await;
         response.map_err(|error| Failure::request_failed(address, error))
     };
     let before = if args.wait { events::last_id(rest, address).await? } else { 0 };

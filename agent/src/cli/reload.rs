@@ -5,8 +5,10 @@ use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
+use primacy_features::command::request;
 use primacy_member::http::{self, Answer, Outcome};
-use primacy_member::settings::{Endpoint, Rest};
+use primacy_member::settings::Endpoint;
+use primacy_member::settings::Settings;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -22,13 +24,13 @@ pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
         return print_line(&format!(
             "{}: {}",
             settings.name,
-            reload(&settings.rest, &settings.rest.endpoint()).await?
+            reload(&settings, &settings.rest.endpoint()).await?
         ));
     }
     let contents = read_cluster(&settings).await?.contents;
     let mut code = Code::Done;
     for (name, address) in &members(&contents, &names, args.role)? {
-        match reload(&settings.rest, address).await {
+        match reload(&settings, address).await {
             Ok(report) => print_line(&format!("{name}: {report}"))?,
             // Continue after a failure: each member has its own configuration file, so the others may still
             // succeed.
@@ -43,10 +45,11 @@ pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
 }
 
 /// Requests a reload, and returns the member's report from its event stream.
-async fn reload(rest: &Rest, address: &Endpoint) -> Result<String, Failure> {
+async fn reload(settings: &Settings, address: &Endpoint) -> Result<String, Failure> {
+    let rest = &settings.rest;
     let before = events::last_id(rest, address).await?;
     let response =
-        http::command(rest, address, "/reload", primacy_api::NUMBERED, http::RESPONSE_TIMEOUT).await;
+        request::post(settings, address, "/reload", primacy_api::NUMBERED, http::RESPONSE_TIMEOUT).await;
     let Answer { code, outcome, text } = response.map_err(|error| Failure::request_failed(address, error))?;
     if code == 401 {
         return Err(Failure::not_done(format!(

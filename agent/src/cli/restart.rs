@@ -6,6 +6,7 @@ use super::failure::Failure;
 use super::switchover::report;
 use super::terminal::{confirm, notify, print_line};
 use primacy_core::policy::procedure::Restart;
+use primacy_features::command::request;
 use primacy_features::procedure::rolling::{self, lowered_limits};
 use primacy_features::restart::parse_version;
 use primacy_member::http::{self, Answer, Outcome};
@@ -106,7 +107,7 @@ async fn restart_in_order(
                 "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
             ));
         }
-        let response = http::command(&settings.rest, address, "/restart", &body, response_timeout).await;
+        let response = request::post(&settings, address, "/restart", &body, response_timeout).await;
         let answer = response.map_err(|error| Failure::request_failed(address, error))?;
         report(Answer { text: format!("{name}: {}", answer.text), ..answer })?;
         previous = (answer.outcome != Outcome::Skipped).then_some((name.as_str(), address));
@@ -117,7 +118,7 @@ async fn restart_in_order(
 /// `primacy flush restart`.
 pub(super) async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
     for (name, address) in members(&read_cluster(settings).await?.contents, names, Role::Any)? {
-        let response = http::delete(&settings.rest, &address, "/restart").await;
+        let response = request::delete(settings, &address, "/restart").await;
         match response.map_err(|error| Failure::request_failed(&address, error))? {
             (200 | 404, text) => print_line(&format!("{name}: {text}"))?,
             (_, text) => return Err(Failure::not_done(format!("{name}: {text}"))),

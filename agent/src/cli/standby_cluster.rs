@@ -16,6 +16,7 @@ use primacy_instance::{offline, other_site};
 use primacy_member::settings::{Section, Settings, StandbyCluster};
 use primacy_store::peer::contact::Contact;
 use primacy_store::records::directory::{ARCHIVER_TIMEOUT, Contents, Member};
+use primacy_store::records::member_key::field;
 use primacy_store::records::procedure::find;
 use primacy_store::records::snapshot::Snapshot;
 use serde_json::{Value, json};
@@ -28,15 +29,7 @@ pub(super) async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let snapshot = read_cluster(&settings).await?;
     check_state(&snapshot, false)?;
-    let members = contact_members(&settings, &snapshot, None).await;
-    // Without the section, an earlier command has begun the promotion.
-    if let Some(upstream) = snapshot.contents.standby_cluster().transpose() {
-        let risk = match upstream {
-            Ok(upstream) => risks::of_promotion(&settings, &upstream, &members).await?,
-            Err(invalid) => Risk::unverified(format!("The other site cannot be checked: {invalid}")),
-        };
-        confirm(args, risk, "Make this cluster writable? Primacy cannot fence the other site.")?;
-    }
+    confirm_promotion(&settings, &snapshot, args.into()).await?;
     store(args, &settings, Value::Null).await?;
     let NewLeader { name: leader, end } = wait_for_leader(&settings, false, args).await?;
     let deadline = Instant::now() + ARCHIVER_TIMEOUT;
@@ -49,6 +42,38 @@ pub(super) async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     print_line(
         "the other site is not fenced: unless it is demoted or stays stopped, both sites accept writes",
     )
+}
+
+/// The options of a command that answer its questions.
+#[derive(Clone, Copy)]
+pub(super) struct Consent {
+    pub force: bool,
+    pub accept_loss: bool,
+}
+
+impl From<&PromoteArgs> for Consent {
+    fn from(args: &PromoteArgs) -> Consent {
+        Consent { force: args.force, accept_loss: args.accept_loss }
+    }
+}
+
+/// Checks the other site before the `standby_cluster` section is removed.
+pub(super) async fn confirm_promotion(
+    settings: &Settings,
+    snapshot: &Snapshot,
+    consent: Consent,
+) -> Result<(), Failure> {
+    let members = contact_members(settings, snapshot, None).await;
+    let risk = match snapshot.contents.standby_cluster() {
+        // An earlier command has begun the promotion.
+        Ok(None) => return Ok(()),
+        Ok(Some(_)) if snapshot.contents.leader.is_none() => {
+            Risk::unverified("The other site cannot be compared with a cluster that has no leader".to_owned())
+        }
+        Ok(Some(upstream)) => risks::of_promotion(settings, &upstream, &members).await?,
+        Err(invalid) => Risk::unverified(format!("The other site cannot be checked: {invalid}")),
+    };
+    confirm(consent, risk, "Make this cluster writable? Primacy cannot fence the other site.")
 }
 
 pub(super) async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
@@ -96,8 +121,16 @@ async fn demote_in_store(
         )));
     }
     let facts = Demotion { own: risks::elected_wal(&snapshot.view), ..Demotion::default() };
-    let risk = risks::of_demotion(settings, upstream, facts).await;
-    confirm(args, risk, &demotion_question(upstream))?;
+    let mut risk = risks::of_demotion(settings, upstream, facts).await;
+    let slots = logical_slots(snapshot);
+    if !slots.is_empty() && risk.severity != Severity::Refused {
+        risk = Risk::unverified(format!(
+            "{}. The logical slots {} would be dropped, with any changes that their consumers have not read",
+            risk.text.trim_end_matches('.'),
+            slots.join(", ")
+        ));
+    }
+    confirm(args.into(), risk, &demotion_question(upstream))?;
     store(args, settings, section).await?;
     // A leader that this host cannot reach may still be running.
     if !is_running && loses_leader(args, settings, snapshot).await {
@@ -105,6 +138,12 @@ async fn demote_in_store(
     }
     let NewLeader { name: leader, end } = wait_for_leader(settings, true, args).await?;
     print_line(&format!("the cluster is demoted: {leader} is the standby leader{end}"))
+}
+
+/// The permanent logical slots of the primary.
+fn logical_slots(snapshot: &Snapshot) -> Vec<String> {
+    let leader = snapshot.contents.leader_name().and_then(|name| snapshot.contents.members.get(name));
+    leader.and_then(|key| key.get(field::LOGICAL_SLOTS).known()).unwrap_or_default().into_keys().collect()
 }
 
 /// Whether the cluster has no leader, at the latest once the key of a stopped one has expired.
@@ -150,7 +189,7 @@ async fn demote_member(
             other_site::later_timeline(&instance.postgres, command, own.position.epoch).await;
     }
     let risk = risks::of_demotion(settings, upstream, facts).await;
-    confirm(args, risk, &demotion_question(upstream))?;
+    confirm(args.into(), risk, &demotion_question(upstream))?;
     if others.0.iter().any(Contact::is_primary) {
         report(
             "warning: another member is writable now; run this command there too, which takes effect at once",
@@ -178,7 +217,7 @@ fn report(line: &str) {
 }
 
 /// `--force` skips the question, but only `--accept-loss` overrides a precondition.
-fn confirm(args: &PromoteArgs, risk: Risk, question: &str) -> Result<(), Failure> {
+fn confirm(args: Consent, risk: Risk, question: &str) -> Result<(), Failure> {
     if risk.is_permitted() {
         report(&risk.text);
         return super::terminal::confirm(args.force || args.accept_loss, question);
@@ -197,7 +236,7 @@ async fn store(args: &PromoteArgs, settings: &Settings, section: Value) -> Resul
     // A procedure may have begun while the operator was asked.
     require_no_procedure(&read_cluster(settings).await?.contents)?;
     let patch = Section::from_iter([("standby_cluster".to_owned(), section)]);
-    super::dynamic::store(&args.cluster, settings, patch).await
+    super::config_patch::store(&args.cluster, settings, patch).await
 }
 
 fn check_state(snapshot: &Snapshot, standby: bool) -> Result<(), Failure> {

@@ -8,11 +8,13 @@ use super::terminal::{confirm, notify, print_line, printable};
 use futures_util::future::join_all;
 use primacy_api::doctor::collect::software::switchover_warnings;
 use primacy_core::store::Target;
+use primacy_features::command::request;
 use primacy_features::pooler::protocol::KeyState;
 use primacy_features::pooler::running_poolers;
 use primacy_features::switchover::unreplicated;
 use primacy_member::http::{self, Answer, Outcome};
-use primacy_member::settings::{Endpoint, Rest, Settings};
+use primacy_member::settings::Settings;
+use primacy_member::settings::{Endpoint, Rest};
 use primacy_member::status::MemberStatus;
 use primacy_store::records::directory::Contents;
 use primacy_store::records::snapshot::Snapshot;
@@ -82,7 +84,7 @@ pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let limit = if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };
     let body = body.to_string();
     tokio::select! {
-        result = post(&addresses, &settings.rest, &body, limit) => result,
+        result = post(&addresses, &settings, &body, limit) => result,
         never = explain_wait(), if !args.force => match never {},
     }
 }
@@ -175,9 +177,14 @@ pub(super) fn report(answer: Answer) -> Result<(), Failure> {
 }
 
 /// Tries the members in order until one may have received the request.
-async fn post(addresses: &[Endpoint], rest: &Rest, body: &str, limit: Duration) -> Result<(), Failure> {
+async fn post(
+    addresses: &[Endpoint],
+    settings: &Settings,
+    body: &str,
+    limit: Duration,
+) -> Result<(), Failure> {
     for address in addresses {
-        match http::command(rest, address, "/switchover", body, limit).await {
+        match request::post(settings, address, "/switchover", body, limit).await {
             Ok(answer) => return report(answer),
             Err(error @ http::Error::NotSent(_)) => drop(Failure::request_failed(address, error).report()),
             Err(error @ http::Error::Unknown(_)) => return Err(Failure::request_failed(address, error)),

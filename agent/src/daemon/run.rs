@@ -118,6 +118,7 @@ async fn run_member(
     if let Err(why) = watchdog {
         startup::disable_watchdog(&mut settings, &status, &why);
     }
+    startup::limit_suspension(&mut settings);
     let live = LiveSettings::new(settings);
     let (core, config_changes) = mpsc::unbounded_channel();
     let absence = before.as_ref().and_then(|it| it.lease_needed);

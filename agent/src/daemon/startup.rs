@@ -5,6 +5,7 @@ use super::live_upgrade::Held;
 use super::reload::Loaded;
 use super::{checks, rename, unique_name};
 use anyhow::Context as _;
+use primacy_core::Span;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_instance::preflight;
@@ -92,6 +93,14 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
     }
 }
 
+/// Shortens the default suspension if clients cannot be made to notice it. They would wait for a replaced primary until it ends.
+pub(super) fn limit_suspension(settings: &mut Settings) {
+    const UNNOTICED_TIMEOUT: Span = Span::secs(5);
+    if !settings.has_suspend_timeout && !primacy_guard::permissions::can_silence() {
+        settings.core.suspend_timeout = Some(UNNOTICED_TIMEOUT);
+    }
+}
+
 pub(super) fn log_config_warnings(settings: &Settings) {
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
@@ -102,7 +111,7 @@ pub(super) fn log_config_warnings(settings: &Settings) {
     if settings.rest.is_open() {
         tracing::warn!(
             listen = %settings.rest.listen,
-            "the REST API is unauthenticated: any client that reaches it can switch over, restart or \
+            "restapi.allowlist admits every address: any client can switch over, restart or \
              re-clone; set restapi.authentication (/usr/share/primacy/docs/operations/tls.md)"
         );
     }

@@ -12,6 +12,7 @@ pub(crate) mod drain;
 pub(crate) mod exit;
 pub(crate) mod failsafe;
 pub(crate) mod fencing;
+pub(crate) mod fitness;
 pub(crate) mod inquiry;
 pub(crate) mod lease;
 pub(crate) mod maintenance;

@@ -1,7 +1,7 @@
 //! Applies probe results and the results of PostgreSQL operations.
 
 use super::outputs::Outputs;
-use super::{comparison, demote, remote_standbys, restart, reverted, switchover};
+use super::{comparison, demote, fitness, remote_standbys, restart, reverted, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::operation::{Failure, Op, OperationResult};
@@ -142,6 +142,7 @@ fn on_success(state: &mut State, out: &mut Outputs, op: &Op) {
         Op::FinishPromotion => state.role.set_promotion_finished(true),
         Op::Promote | Op::StartInPlace => {
             restart::on_start_result(state, out, None);
+            fitness::on_writable(state, out.now, op);
             state.maintenance.end_recovery();
             state.replication.restart_grace_period(out.now);
             finish_sync_change(state);

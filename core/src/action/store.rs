@@ -60,7 +60,9 @@ pub(crate) fn publish_member(state: &mut State, out: &mut Outputs) {
     let config = state.config();
     let priority = if state.local.is_disk_full() { 0 } else { config.priority };
     let sync_priority = if state.requests.leaves_sync().is_some() { 0 } else { config.sync_priority };
-    let member = Member { name: config.me.clone(), copy: state.local.data_dir(), priority, sync_priority };
+    let fitness = state.host.findings().fitness;
+    let member =
+        Member { name: config.me.clone(), copy: state.local.data_dir(), priority, sync_priority, fitness };
     if state.store.member(state.me()).is_none_or(|stored| *stored.value != member) {
         write(state, out, &[], vec![Record::Member(member)]);
     }

@@ -6,10 +6,9 @@
 
 use super::outputs::Outputs;
 use crate::protocol::event::Event;
-use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::output::Output;
-use crate::query::{lease, procedure, replication};
+use crate::query::{early_suspension, lease, procedure, replication};
 use crate::state::State;
 use crate::state::disturbance::Disturbance;
 use crate::types::Time;
@@ -58,24 +57,27 @@ fn before_deadline(state: &mut State, out: &mut Outputs) -> bool {
     suspends
 }
 
-/// Whether the server is an active primary that would simply continue after a suspension.
 fn may_suspend(state: &State) -> bool {
-    let Some(epoch) = state.lease.epoch() else { return false };
-    let is_active =
-        state.role.is_primary() && state.store.active_epoch() == epoch && !state.lease.is_standby();
-    let is_guarded = state.lease.is_fenced() && state.fencing.deadline_for(epoch).is_some();
-    let may_run = matches!(state.instance(), Instance::Primary { .. } | Instance::Unknown);
-    let keeps_running = matches!(
-        state.operations.running(),
-        None | Some(Op::Probe | Op::Require(_) | Op::FinishPromotion | Op::Checkpoint)
-    );
-    let is_wanted = !state.requests.is_exiting() && !procedure::is_held(state);
-    state.config().suspend_timeout.is_some()
-        && is_active
-        && is_guarded
-        && may_run
-        && keeps_running
-        && is_wanted
+    early_suspension::is_suspendable(state) && !state.requests.is_exiting() && !procedure::is_held(state)
+}
+
+/// Begins or ends an [early suspension](early_suspension).
+pub(crate) fn update_early(state: &mut State, out: &mut Outputs) {
+    let is_due = early_suspension::begins_at(state).is_some_and(|due| out.now >= due);
+    // A server that is about to be killed must not answer in between.
+    let is_killed = state.operations.running() == Some(&Op::Kill);
+    match state.fencing.suspended_early() {
+        None if is_due => {
+            state.fencing.set_suspended_early(Some(out.now));
+            out.push(Output::SuspendEarly(true));
+        }
+        Some(since) if !is_due && !is_killed => {
+            state.fencing.set_suspended_early(None);
+            state.health.skip_suspension(since, out.now, state.settings.config());
+            out.push(Output::SuspendEarly(false));
+        }
+        Some(_) | None => {}
+    }
 }
 
 /// Whether a standby has received asynchronous commits since the first missed heartbeat, so that a clean shutdown would send it the

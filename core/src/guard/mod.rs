@@ -9,6 +9,7 @@
 //! 3. PostgreSQL starts as a primary only while the guard is armed for that epoch. If it leaves recovery while the guard is idle,
 //!    it is killed.
 //! 4. At the kill deadline PostgreSQL is suspended or killed. Only a later deadline for the same epoch lets it run again.
+//! 5. An early suspension lasts until the agent ends it, whatever the deadline.
 
 mod protocol;
 #[cfg(test)]
@@ -29,6 +30,8 @@ pub struct Fence {
     stage: Stage,
     /// The end of a suspension that the agent has requested before the guard has reached its deadline.
     requested_suspension: Option<Time>,
+    /// The agent has stopped the processes, because they may have been replaced.
+    is_suspended_early: bool,
 }
 
 /// The progress of fencing the current instance.
@@ -36,7 +39,7 @@ pub struct Fence {
 pub enum Stage {
     /// The guard has done nothing to the processes.
     Running,
-    /// The processes were stopped ahead of the deadline, or for a kill. A lease renewal resumes the former.
+    /// The processes were stopped ahead of the deadline, or for a kill. The former can be resumed.
     Stopped,
     /// The processes are frozen or traced, because the deadline has passed.
     Suspended {
@@ -49,8 +52,13 @@ pub enum Stage {
 
 impl Fence {
     /// A guard without a deadline.
-    pub const IDLE: Fence =
-        Fence { armed: None, renewed: Time(0), stage: Stage::Running, requested_suspension: None };
+    pub const IDLE: Fence = Fence {
+        armed: None,
+        renewed: Time(0),
+        stage: Stage::Running,
+        requested_suspension: None,
+        is_suspended_early: false,
+    };
 
     /// A guard that continues with the deadline of its previous program.
     pub fn resumed(armed: Option<(Epoch, Time)>, renewed: Time) -> Fence {
@@ -66,13 +74,14 @@ impl Fence {
                 return self.set_deadline(now, epoch, until, processes_remain, situation);
             }
             Input::Suspend { epoch, until } => return self.extend_suspension(epoch, until, situation),
+            Input::SuspendEarly(true) => return self.suspend_early(situation),
+            Input::SuspendEarly(false) => return self.end_early_suspension(situation),
             Input::StartPrimary(epoch) => return self.admit_primary(now, epoch),
             Input::Promoted if self.armed.is_none() => return Decision::Kill(KillCause::Promotion),
             Input::Promoted => {}
             Input::Suspended => return self.begin_suspension(now, situation),
             Input::SuspensionFailed => return Decision::Kill(KillCause::Deadline),
-            Input::KillBegins if self.is_suspended() => self.stage = Stage::Stopped,
-            Input::KillBegins => {}
+            Input::KillBegins => self.begin_kill(),
             Input::Signalled => self.stage = Stage::Signalled,
             Input::Exited => *self = Fence::resumed(self.armed, self.renewed),
             Input::Disarm => *self = Fence::IDLE,
@@ -82,7 +91,7 @@ impl Fence {
 
     fn enforce_deadline(&self, now: Time, situation: &Situation) -> Decision {
         // The next agent could not examine a suspended server, and would not resume it.
-        if self.is_suspended() && !situation.has_suspending_agent {
+        if (self.is_suspended() || self.is_suspended_early) && !situation.has_suspending_agent {
             return Decision::Kill(KillCause::Deadline);
         }
         if self.wakes_at().is_none_or(|due| now < due) {
@@ -93,6 +102,34 @@ impl Fence {
         } else {
             Decision::Kill(KillCause::Deadline)
         }
+    }
+
+    fn begin_kill(&mut self) {
+        self.is_suspended_early = false;
+        if self.is_suspended() {
+            self.stage = Stage::Stopped;
+        }
+    }
+
+    fn suspend_early(&mut self, situation: &Situation) -> Decision {
+        if !self.has_deadline() || !situation.permits_suspension() || self.stage == Stage::Signalled {
+            return Decision::Continue;
+        }
+        self.is_suspended_early = true;
+        if self.stage != Stage::Running {
+            return Decision::Continue;
+        }
+        self.stage = Stage::Stopped;
+        Decision::Stop
+    }
+
+    fn end_early_suspension(&mut self, situation: &Situation) -> Decision {
+        let was_suspended = core::mem::take(&mut self.is_suspended_early);
+        if !was_suspended || self.stage != Stage::Stopped || situation.is_killing {
+            return Decision::Continue;
+        }
+        self.stage = Stage::Running;
+        Decision::Resume
     }
 
     fn begin_suspension(&mut self, now: Time, situation: &Situation) -> Decision {
@@ -153,6 +190,10 @@ impl Fence {
         }
         self.renewed = now;
         match self.stage {
+            Stage::Stopped | Stage::Suspended { .. } if self.is_suspended_early => {
+                self.stage = Stage::Stopped;
+                Decision::Continue
+            }
             Stage::Stopped | Stage::Suspended { .. } => {
                 self.stage = Stage::Running;
                 Decision::Resume
@@ -206,6 +247,11 @@ impl Fence {
     /// Whether the deadline has passed, and a renewal can still resume PostgreSQL.
     pub fn is_suspended(&self) -> bool {
         matches!(self.stage, Stage::Suspended { .. })
+    }
+
+    /// Whether the agent keeps PostgreSQL stopped.
+    pub fn is_suspended_early(&self) -> bool {
+        self.is_suspended_early
     }
 
     /// The state as the node learns it.

@@ -33,6 +33,8 @@ pub enum Input {
         /// The end of the suspension.
         until: Time,
     },
+    /// The agent begins or ends an [early suspension](crate::Output::SuspendEarly).
+    SuspendEarly(bool),
     /// The agent asks to start PostgreSQL as the primary of this epoch.
     StartPrimary(Epoch),
     /// PostgreSQL has left recovery.

@@ -115,3 +115,16 @@ fn a_primary_needs_a_deadline_of_its_epoch() {
         ],
     );
 }
+
+#[test]
+fn an_early_suspension_outlasts_a_renewal_and_needs_its_agent() {
+    let begin = (10, Input::SuspendEarly(true), Decision::Stop);
+    let renewal = (20, arm(2, 200), Decision::Continue);
+    check(SERVING, &[begin, renewal, (30, Input::SuspendEarly(false), Decision::Resume)]);
+    check(SERVING, &[begin, (100, Input::Wake, Decision::Suspend)]);
+
+    let mut fence = Fence::resumed(Some((Epoch(2), Time(100))), Time(0));
+    fence.step(Time(10), Input::SuspendEarly(true), &SERVING);
+    let orphaned = Situation { has_suspending_agent: false, ..SERVING };
+    assert_eq!(fence.step(Time(11), Input::Wake, &orphaned), KILL);
+}

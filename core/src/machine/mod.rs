@@ -133,11 +133,13 @@ fn advance(state: &mut State, out: &mut Outputs) {
     crash::forget_outdated(state, out.now);
     remote_standbys::update(state, out);
     switchover::end_obsolete_drain(state, out);
+    suspension::update_early(state, out);
     let stable = (0..STEPS_MAX).any(|_| !steps::step(state, out));
     assert!(stable, "the roles do not converge; the last one is {:?}", state.role.get());
     action::lease::check(state, out);
     reconfigure::apply_pending_without_lease(state, out.now);
     crash::forget_outdated(state, out.now);
+    suspension::update_early(state, out);
     action::maintenance::detect_missing_leader(state, out);
     action::lease::send_heartbeat(state, out);
     command::advance_leader_change(state, out);

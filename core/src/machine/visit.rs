@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     let turns = election_turns(state);
     let synchronous = replication::is_synchronous(state);
-    let suspends = state.config().suspend_timeout.is_some();
     state.settings.visit(visitor);
     let config = state.settings.config();
     // A claim or heartbeat that is older than this no longer yields a usable lease.
@@ -21,7 +20,7 @@ pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     state.replication.visit(visitor, config, synchronous);
     state.election.visit(visitor, config);
     state.health.visit(visitor, config);
-    state.fencing.visit(visitor, suspends);
+    state.fencing.visit(visitor, config);
     state.operations.visit(visitor);
     state.lease.visit(visitor, config, useful);
     state.requests.visit(visitor);

@@ -3,7 +3,7 @@
 //! The input is what members report about themselves, which may be stale. A wrong choice costs time but not
 //! correctness, because a clone passes the same lineage check as any other data directory before it follows a leader.
 
-use crate::types::{Epoch, Lsn, Sites};
+use crate::types::{Epoch, Fitness, Lsn, Sites};
 use alloc::vec::Vec;
 
 /// The most WAL, in bytes, that a source may have received but not replayed. A base backup ends at the source's replay
@@ -17,6 +17,8 @@ pub struct Standby<'a> {
     pub name: &'a str,
     /// Whether it has the `clonefrom` tag.
     pub offers_clone: bool,
+    /// Whether its server answers correctly.
+    pub fitness: Fitness,
     /// Whether it is streaming WAL.
     pub streaming: bool,
     /// The timeline that it is on.
@@ -35,6 +37,7 @@ pub fn choose<'a>(me: &str, epoch: Epoch, standbys: &[Standby<'a>]) -> Option<&'
     let is_suitable = |standby: &&Standby<'a>| {
         standby.name != me
             && standby.offers_clone
+            && standby.fitness.is_fit()
             && standby.streaming
             && standby.timeline == epoch
             && standby.received.0.saturating_sub(standby.replayed.0) <= REPLAY_LAG_BYTES_MAX
@@ -42,6 +45,12 @@ pub fn choose<'a>(me: &str, epoch: Epoch, standbys: &[Standby<'a>]) -> Option<&'
     let suitable: Vec<_> = standbys.iter().filter(is_suitable).collect();
     let hash: usize = me.bytes().map(usize::from).sum();
     Some(suitable[hash.checked_rem(suitable.len())?].name)
+}
+
+/// Like [`choose`], for a leader with corrupt pages. A clone of it would fail or inherit them, so no tag is needed.
+pub fn choose_instead_of_leader<'a>(me: &str, epoch: Epoch, standbys: &[Standby<'a>]) -> Option<&'a str> {
+    let offered: Vec<_> = standbys.iter().map(|standby| Standby { offers_clone: true, ..*standby }).collect();
+    choose(me, epoch, &offered)
 }
 
 /// Like [`choose`], but a source in the site of `me` comes first: a standby, or else the `leader`.
@@ -67,7 +76,15 @@ mod tests {
     fn standby(name: &str) -> Standby<'_> {
         let received = Lsn(REPLAY_LAG_BYTES_MAX + 1);
         let replayed = Lsn(1);
-        Standby { name, offers_clone: true, streaming: true, timeline: Epoch(3), received, replayed }
+        Standby {
+            name,
+            offers_clone: true,
+            fitness: Fitness::Fit,
+            streaming: true,
+            timeline: Epoch(3),
+            received,
+            replayed,
+        }
     }
 
     #[test]
@@ -78,6 +95,7 @@ mod tests {
             Standby { streaming: false, ..standby("b") },
             Standby { timeline: Epoch(2), ..standby("c") },
             Standby { replayed: Lsn(0), ..standby("d") },
+            Standby { fitness: Fitness::CorruptPages, ..standby("f") },
         ];
         assert_eq!(choose("me", Epoch(3), &unsuitable), None);
         assert_eq!(choose("me", Epoch(3), &[&unsuitable[..], &[standby("e")]].concat()), Some("e"));

@@ -8,6 +8,7 @@ pub mod clone_source;
 pub mod document;
 pub mod etcd;
 pub mod former_primary;
+pub mod freshness;
 pub mod pooler;
 pub mod procedure;
 pub mod quarantine;

@@ -69,7 +69,13 @@ mod tests {
     fn cluster() -> View {
         let mut view = View::default();
         for (name, id) in [("a", 1), ("b", 2), ("c", 3)] {
-            let member = Member { name: name.into(), copy: DataDirId(id), priority: 7, sync_priority: 1 };
+            let member = Member {
+                name: name.into(),
+                copy: DataDirId(id),
+                priority: 7,
+                sync_priority: 1,
+                fitness: Default::default(),
+            };
             view.put(Record::Member(member), Revision(1));
         }
         let epoch = Epoch(1);

@@ -100,7 +100,13 @@ mod tests {
     fn unseen_member_gets_a_new_slot_only_if_it_is_electable() {
         let mut view = View::default();
         for name in names("a b c") {
-            let member = Member { name, copy: DataDirId(1), priority: 1, sync_priority: 1 };
+            let member = Member {
+                name,
+                copy: DataDirId(1),
+                priority: 1,
+                sync_priority: 1,
+                fitness: Default::default(),
+            };
             view.put(Record::Member(member), Revision(1));
         }
         let quorum = Quorum { members: [("b".into(), DataDirId(1))].into(), acks: 0 };

@@ -1,6 +1,6 @@
 //! What the agent measures on its host, apart from PostgreSQL.
 
-use crate::types::{Epoch, Name, Position};
+use crate::types::{Epoch, Fitness, Name, Position};
 use alloc::collections::BTreeMap;
 
 /// The free space of all members.
@@ -72,4 +72,8 @@ pub enum Finding {
     DemotionPending(bool),
     /// Whether another site was promoted while this one was down. The node then stays out of elections until its cluster is demoted.
     OtherSitePromoted(bool),
+    /// Whether the local server answers correctly. The caller reports it before the result of a promotion or a start as primary.
+    Fitness(Fitness),
+    /// Whether the caller keeps clients off this unfit primary, until it has handed over or its indexes are safe to use.
+    HoldsClients(bool),
 }

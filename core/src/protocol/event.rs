@@ -140,6 +140,8 @@ pub enum Event {
     StorageFailed,
     /// The primary hands over `to` a standby, because it cannot reach the store while the standbys can.
     CutOff { to: Name },
+    /// The new primary hands over `to` a standby whose server answers correctly.
+    PrimaryUnfit { to: Name },
     /// The `pending` TTL replaces the `current` one only when maintenance mode ends.
     TtlPending { current: Span, pending: Span },
     /// The lease was not renewed in time. PostgreSQL is suspended, and is killed after `timeout`.

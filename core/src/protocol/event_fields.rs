@@ -68,6 +68,7 @@ impl Event {
             Event::RevertedPrimary => "reverted_primary",
             Event::StorageFailed => "storage_failed",
             Event::CutOff { .. } => "cut_off",
+            Event::PrimaryUnfit { .. } => "primary_unfit",
             Event::TtlPending { .. } => "ttl_pending",
             Event::PrimarySuspended { .. } => "primary_suspended",
             Event::PrimaryResumed => "primary_resumed",
@@ -115,7 +116,9 @@ impl Event {
             Event::HeartbeatMissed { authority_left } => vec![millis("lease_left_ms", *authority_left)],
             Event::LeaseEnds { fence_in } => vec![millis("kill_deadline_ms", *fence_in)],
             Event::PrimaryDied { restart } => vec![number("attempt", u64::from(*restart))],
-            Event::DiskFull { to } | Event::HandsOver { to: Some(to) } => vec![text("candidate", to)],
+            Event::DiskFull { to } | Event::PrimaryUnfit { to } | Event::HandsOver { to: Some(to) } => {
+                vec![text("candidate", to)]
+            }
             Event::PrimaryHangs { unproved } => vec![millis("unresponsive_ms", *unproved)],
             Event::UnorderedPromotion { position } => {
                 vec![timeline(position.epoch), text("lsn", position.lsn)]

@@ -204,6 +204,10 @@ impl fmt::Display for Event {
                 "a volume of PostgreSQL is read-only or returns I/O errors; stopping PostgreSQL and releasing the leader \
                  lease for a failover",
             ),
+            Event::PrimaryUnfit { to } => write!(
+                f,
+                "this member would answer wrongly, so it passes its WAL to {to} by a switchover; `primacy doctor` has the reason"
+            ),
             Event::CutOff { to } => write!(
                 f,
                 "this member cannot reach the store, but the standbys can; switching over to {to}. This member rejoins when \
@@ -341,6 +345,9 @@ impl fmt::Display for Refusal {
                 "the candidate is not streaming from the primary, or is a delayed standby"
             }
             Refusal::TooFarBehind => "the candidate's lag exceeds maximum_lag_on_failover",
+            Refusal::Unfit => {
+                "the candidate has corrupt pages, or lacks a locale or library; see `primacy doctor`"
+            }
             Refusal::NotEligible => "the candidate is tagged nofailover or is not a synchronous standby",
         })
     }

@@ -40,6 +40,9 @@ pub enum Output {
         /// When the guard kills PostgreSQL.
         until: Time,
     },
+    /// Tell the guard to stop PostgreSQL before the kill deadline, because an early failover may have replaced it, or to let it run
+    /// again. An [`Output::Arm`] does not end this. There is no answer.
+    SuspendEarly(bool),
     /// Find something out. The work can be cancelled once [`Node::inquiries`](crate::Node::inquiries) no longer lists it.
     Ask(Inquiry),
     /// Reply to a command.

@@ -4,6 +4,7 @@
 //! transaction succeed that expects it to be absent. Every write compares the revision that its writer last read.
 
 use super::quorum::Quorum;
+use crate::types::Fitness;
 use crate::types::{DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, Position, Span, SystemId};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -147,6 +148,9 @@ pub struct Member {
     /// Its priority as a synchronous standby; 0 means never.
     #[cfg_attr(feature = "serde", serde(default = "crate::types::default_priority"))]
     pub sync_priority: u32,
+    /// Whether its server answers correctly.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Fitness::is_fit"))]
+    pub fitness: Fitness,
 }
 
 impl Member {
@@ -256,6 +260,8 @@ pub enum Refusal {
     NotStreaming,
     /// The named member exceeds the lag limit.
     TooFarBehind,
+    /// The member would answer wrongly; see [`Fitness`].
+    Unfit,
     /// The named member must not become primary. This also stands for the reasons of later releases.
     #[cfg_attr(feature = "serde", serde(other))]
     NotEligible,

@@ -92,7 +92,9 @@ pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
     let ranks = answers().filter_map(|(name, access)| {
         let flushed = *followers.get(name).filter(|flushed| **flushed >= end)?;
         let is_due = access.is_requested || access.duration >= config.cut_off_timeout;
-        let rank = (access.is_requested, state.store.member(name)?.priority, is_due, flushed, Reverse(name));
+        let member = state.store.member(name)?;
+        let preference = (Reverse(member.fitness), member.priority);
+        let rank = (access.is_requested, preference, is_due, flushed, Reverse(name));
         if access.may_lead && can_commit(name) { Some(rank) } else { None }
     });
     ranks.max().and_then(|(_, _, is_due, _, Reverse(name))| is_due.then(|| name.clone()))

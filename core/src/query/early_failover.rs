@@ -1,8 +1,8 @@
 //! Early failover: in synchronous mode, an unresponsive leader is replaced before its lease expires.
 //!
 //! Safety rests on WAL seals, not on clocks. Once enough standbys have stopped receiving WAL, the old leader cannot get
-//! another commit acknowledged. It may still serve reads to direct connections until it is fenced, but it stops reporting
-//! itself as primary first, unless failsafe grants rule out an election.
+//! another commit acknowledged. It stops reporting itself as primary and is [suspended](super::early_suspension) first,
+//! unless failsafe grants rule out an election.
 
 use super::{failsafe, lease, replication, timing};
 use crate::protocol::peer::{FailsafeRequest, ProbeTarget};

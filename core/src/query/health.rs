@@ -1,5 +1,6 @@
 //! Decides when an unresponsive primary counts as hung.
 
+use super::early_suspension;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::peer::ANSWER_LIFETIME;
@@ -22,7 +23,7 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
         Some(Op::StartInPlace) => config.start_timeout,
         None | Some(_) => return None,
     };
-    if config.health_age > Span::ZERO && !state.lease.is_suspended() {
+    if config.health_age > Span::ZERO && !early_suspension::is_suspended(state) {
         Some(state.health.last_healthy() + timeout)
     } else {
         None

@@ -5,8 +5,10 @@
 pub(crate) mod crash;
 pub(crate) mod cut_off;
 pub(crate) mod early_failover;
+pub(crate) mod early_suspension;
 pub(crate) mod election;
 pub(crate) mod failsafe;
+pub(crate) mod fitness;
 pub(crate) mod health;
 pub(crate) mod heartbeat;
 pub(crate) mod lease;

@@ -1,12 +1,12 @@
 //! Compares the WAL seals of the candidates in one election.
 
-use super::{lease, sites};
+use super::{fitness, lease, sites};
 use crate::protocol::peer::ANSWER_LIFETIME;
 use crate::protocol::records::{Key, WalSeal};
 use crate::protocol::view::Versioned;
 use crate::state::State;
 use crate::state::role::Candidate;
-use crate::types::{DataDirId, Name, Position, Revision, Span, Time};
+use crate::types::{DataDirId, Fitness, Name, Position, Revision, Span, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -14,17 +14,21 @@ use core::cmp::Reverse;
 /// How much a member is preferred among those with the same WAL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Preference {
+    fitness: Reverse<Fitness>,
     is_beside_leader: bool,
     priority: u32,
 }
 
 impl Preference {
     fn new(state: &State, name: &Name, priority: u32) -> Preference {
-        Preference { is_beside_leader: priority > 0 && sites::is_beside_leader(state, name), priority }
+        // A member that is never promoted must not make the others wait.
+        let fitness = if priority > 0 { fitness::of(state, name) } else { Fitness::Other };
+        let is_beside_leader = priority > 0 && sites::is_beside_leader(state, name);
+        Preference { fitness: Reverse(fitness), is_beside_leader, priority }
     }
 }
 
-/// The sort key of a candidate; the greatest wins. WAL position comes first, then the site and the priority, then the name.
+/// The sort key of a candidate; the greatest wins. WAL position comes first, then fitness, site, priority and name.
 fn rank<'a>(state: &State, seal: &'a WalSeal) -> (Position, Preference, Reverse<&'a Name>) {
     let priority = state.store.member(&seal.member).map_or(0, |member| member.priority);
     (seal.position, Preference::new(state, &seal.member, priority), Reverse(&seal.member))
@@ -136,7 +140,7 @@ pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
 }
 
 /// How long after a clean release a standby that has all WAL waits before it claims the lease. The named `successor` goes first,
-/// and the other members follow in order of site and priority. The wait ends before any member that lacks WAL may start an election.
+/// and the other members follow in order of fitness, site and priority. The wait ends before any member that lacks WAL may start an election.
 pub(crate) fn handover_delay(state: &State, successor: Option<&Name>) -> Span {
     let turn = state.config().handover_timeout;
     let own = Preference::new(state, state.me(), state.config().priority);

@@ -10,7 +10,7 @@ use crate::protocol::records::{Member, QuorumRecord};
 use crate::rules::quorum::{self, Step};
 use crate::state::State;
 use crate::state::replication::VerifiedSetting;
-use crate::types::{DataDirId, Epoch, Lsn, Name, Span, Time};
+use crate::types::{DataDirId, Epoch, Fitness, Lsn, Name, Span, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -167,12 +167,12 @@ fn with_data_dirs<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeMap<Nam
     map
 }
 
-/// The sort key for choosing fixed synchronous standbys. Lagging standbys come last, and current ones win ties.
-fn selection_order(state: &State, member: &Member) -> (bool, Reverse<u32>, bool, bool) {
+/// The sort key for choosing fixed synchronous standbys. Lagging and unfit standbys come last, and current ones win ties.
+fn selection_order(state: &State, member: &Member) -> (bool, Fitness, Reverse<u32>, bool, bool) {
     let Instance::Primary { acks, .. } = state.instance() else { return Default::default() };
     let current = acks.members.contains(&member.name);
     let listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));
-    (lags(state, member), Reverse(member.sync_priority), !current, !listed)
+    (lags(state, member), member.fitness, Reverse(member.sync_priority), !current, !listed)
 }
 
 /// Whether a standby exceeds `maximum_lag_on_syncnode`, or is neither connected nor synchronous.

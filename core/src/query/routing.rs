@@ -1,6 +1,6 @@
 //! Computes the [`Offer`] that a member makes to proxies.
 
-use super::{early_failover, lease, status};
+use super::{early_failover, fitness, lease, status};
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::rules::offer::Offer;
@@ -28,7 +28,7 @@ pub(crate) fn offer(state: &State, now: Time) -> Offer {
                 follows: source.as_ref().map(|(_, epoch)| *epoch),
                 replayed: own_end,
                 wal_end: lease::published_wal_end(state),
-                noloadbalance: false,
+                noloadbalance: !fitness::serves_reads(state),
             }
         }
         _ => Offer::Down,

@@ -142,7 +142,7 @@ pub(crate) fn switchover_target(state: &State, wanted: &Target) -> Result<Name, 
         let is_listed = quorum.is_some_and(|quorum| quorum.lists(&member.name, member.copy));
         is_listed && member.priority > 0 && sites::is_among(state, wanted, &member.name)
     });
-    match valid.min_by_key(|member| Reverse(member.priority)) {
+    match valid.min_by_key(|member| (member.fitness, Reverse(member.priority))) {
         Some(member) => Ok(member.name.clone()),
         None if wanted.member().is_some() => Err(Refusal::NotEligible),
         None => Err(Refusal::NoCandidate),

@@ -54,7 +54,10 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
 pub(crate) fn is_primary(state: &State, now: Time) -> bool {
     let accepts_commits =
         matches!(state.instance(), Instance::Primary { acks, .. } if !acks.blocks_commits());
-    accepts_commits && is_leader(state, now) && !state.lease.is_standby()
+    accepts_commits
+        && is_leader(state, now)
+        && !state.lease.is_standby()
+        && !state.host.findings().holds_clients
 }
 
 pub(crate) fn is_standby_leader(state: &State, now: Time) -> bool {

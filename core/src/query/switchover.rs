@@ -1,10 +1,10 @@
 //! Chooses and checks the target of a switchover.
 
-use super::{lease, sites};
+use super::{fitness, lease, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{Refusal, Switchover, Target};
 use crate::state::State;
-use crate::types::{Epoch, Lsn, Name};
+use crate::types::{Epoch, Fitness, Lsn, Name};
 use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 
@@ -31,7 +31,7 @@ pub(crate) fn stored_request(
     });
     let likely = standbys.max_by_key(|member| {
         let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));
-        (is_listed, member.priority, Reverse(&member.name))
+        (is_listed, Reverse(member.fitness), member.priority, Reverse(&member.name))
     })?;
     Some(Switchover { site: Some(site.clone()), ..Switchover::new(epoch, Some(likely.name.clone())) })
 }
@@ -42,7 +42,7 @@ pub(crate) fn is_under_way(state: &State) -> bool {
         || request(state).is_some_and(|request| target(state, &request.target()).is_ok())
 }
 
-/// The named member if it is a valid target, or else the best of the `wanted` standbys. The site and the priority rank above the
+/// The named member if it is a valid target, or else the best of the `wanted` standbys. Fitness, site and priority rank above the
 /// WAL position, because the shutdown sends every valid target the rest of the WAL.
 pub(crate) fn target(state: &State, wanted: &Target) -> Result<Name, Refusal> {
     let Instance::Primary { data, followers, .. } = state.instance() else {
@@ -51,9 +51,19 @@ pub(crate) fn target(state: &State, wanted: &Target) -> Result<Name, Refusal> {
     let end = state.role.catch_up().map_or(data.position.lsn, |(end, _)| end);
     if let Target::Member(name) = wanted {
         let flushed = followers.get(name).ok_or(Refusal::NotStreaming)?;
-        return check_target(state, name, *flushed, end).map(|()| name.clone());
+        check_target(state, name, *flushed, end)?;
+        // An operator may prefer known damage, for example to that of the primary's disk.
+        let is_accepted = fitness::of(state, name) == Fitness::CorruptPages;
+        return if is_less_fit(state, name) && !is_accepted { Err(Refusal::Unfit) } else { Ok(name.clone()) };
     }
-    best_target(state, wanted, followers, end, Lsn(0))
+    let best = best_target(state, wanted, followers, end, Lsn(0))?;
+    if is_less_fit(state, &best) { Err(Refusal::Unfit) } else { Ok(best) }
+}
+
+/// Whether clients would get wrong answers from this member as the primary that they do not get now.
+fn is_less_fit(state: &State, name: &Name) -> bool {
+    let theirs = fitness::of(state, name);
+    theirs.is_lasting() && theirs > fitness::own(state)
 }
 
 /// The target for a primary whose disk is full. Its shutdown may fail before it has sent any more WAL, so a standby whose stream
@@ -83,7 +93,8 @@ fn best_target(
         .filter(|(name, flushed)| **flushed >= needed && check_target(state, name, **flushed, end).is_ok());
     let best = valid.min_by_key(|(name, flushed)| {
         let priority = state.store.member(name).map_or(0, |member| member.priority);
-        (!sites::is_beside_leader(state, name), Reverse(priority), Reverse(**flushed), (*name).clone())
+        let is_remote = !sites::is_beside_leader(state, name);
+        (fitness::of(state, name), is_remote, Reverse(priority), Reverse(**flushed), (*name).clone())
     });
     best.map(|(name, _)| name.clone()).ok_or(Refusal::NoCandidate)
 }

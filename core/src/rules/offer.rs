@@ -34,7 +34,7 @@ pub enum Offer {
         replayed: Lsn,
         /// The end of the leader's WAL, as far as this member knows.
         wal_end: Lsn,
-        /// The member's tag of that name.
+        /// It gets no new sessions, because it has the tag of that name, is unfit or is stale.
         noloadbalance: bool,
     },
     /// The server must not be given clients.

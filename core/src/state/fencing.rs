@@ -2,7 +2,7 @@
 
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
-use crate::types::{Epoch, NEVER, Time};
+use crate::types::{Config, Epoch, NEVER, Time};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -14,6 +14,9 @@ pub(crate) struct Fencing {
     retry_at: Time,
     /// The guard died, and PostgreSQL has not been killed since.
     guard_lost: bool,
+    /// When an early suspension began.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    suspended_early: Option<Time>,
 }
 
 impl Fencing {
@@ -29,6 +32,14 @@ impl Fencing {
 
     pub(crate) fn is_guard_lost(&self) -> bool {
         self.guard_lost
+    }
+
+    pub(crate) fn suspended_early(&self) -> Option<Time> {
+        self.suspended_early
+    }
+
+    pub(crate) fn set_suspended_early(&mut self, since: Option<Time>) {
+        self.suspended_early = since;
     }
 
     pub(crate) fn should_retry(&self, now: Time) -> bool {
@@ -66,13 +77,16 @@ impl Fencing {
         timers.add(self.retry_at, Timer::Retry);
     }
 
-    /// If the guard `suspends` PostgreSQL, its epoch still matters after the deadline.
-    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, suspends: bool) {
+    /// If the guard suspends PostgreSQL, its epoch still matters after the deadline.
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+        if let Some(since) = &mut self.suspended_early {
+            visitor.past(since, config.health_age);
+        }
         visitor.due(&mut self.retry_at);
         if let Some((epoch, until)) = &mut self.armed {
             let armed = *epoch;
             visitor.armed(epoch, until);
-            if suspends {
+            if config.suspend_timeout.is_some() {
                 *epoch = armed;
             }
         }

@@ -1,4 +1,4 @@
-//! Tracks when the primary last showed that it works, and switchovers caused by a full disk.
+//! Tracks when the primary last showed that it works, and switchovers caused by a full disk or an unfit server.
 
 use super::backoff::Backoff;
 use crate::protocol::visitor::StateVisitor;
@@ -15,6 +15,17 @@ pub(crate) struct PrimaryHealth {
     /// Delays the next switchover for a full disk, in case no standby took over after the last one.
     #[cfg_attr(feature = "serde", serde(rename = "offered"))]
     disk_full_backoff: Option<Backoff>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    unfit: Option<UnfitPrimary>,
+}
+
+/// What became of the last start of an unfit server as the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+enum UnfitPrimary {
+    /// It hands over to a fitter standby that is ready before this time.
+    YieldsUntil(Time),
+    HasYielded,
 }
 
 /// The timestamps from which a hung primary is detected. They are not updated while the health check is
@@ -84,7 +95,26 @@ impl PrimaryHealth {
         self.disk_full_backoff = None;
     }
 
+    pub(crate) fn yields_until(&self) -> Option<Time> {
+        if let Some(UnfitPrimary::YieldsUntil(until)) = self.unfit { Some(until) } else { None }
+    }
+
+    pub(crate) fn set_yields_until(&mut self, until: Option<Time>) {
+        self.unfit = until.map(UnfitPrimary::YieldsUntil);
+    }
+
+    pub(crate) fn has_yielded(&self) -> bool {
+        self.unfit == Some(UnfitPrimary::HasYielded)
+    }
+
+    pub(crate) fn note_yielded(&mut self) {
+        self.unfit = Some(UnfitPrimary::HasYielded);
+    }
+
     pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+        if let Some(UnfitPrimary::YieldsUntil(until)) = &mut self.unfit {
+            visitor.due(until);
+        }
         if let Some(backoff) = &mut self.disk_full_backoff {
             backoff.visit(visitor);
         }

@@ -3,7 +3,7 @@
 use crate::protocol::conditions::{Conditions, Finding, Level, LocalAddress, Standbys};
 use crate::rules::address::{Reachability, Verdict};
 use crate::rules::disk_space::FullDisk;
-use crate::types::{Epoch, Position, Time};
+use crate::types::{Epoch, Fitness, Position, Time};
 use alloc::boxed::Box;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -28,6 +28,8 @@ pub(crate) struct Findings {
     pub archived_timeline: Epoch,
     pub is_demotion_pending: bool,
     pub is_other_site_promoted: bool,
+    pub fitness: Fitness,
+    pub holds_clients: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,6 +52,8 @@ impl Host {
             Finding::ArchivedTimeline(timeline) => findings.archived_timeline = timeline,
             Finding::DemotionPending(is_pending) => findings.is_demotion_pending = is_pending,
             Finding::OtherSitePromoted(is_promoted) => findings.is_other_site_promoted = is_promoted,
+            Finding::Fitness(fitness) => findings.fitness = fitness,
+            Finding::HoldsClients(holds) => findings.holds_clients = holds,
         }
     }
 

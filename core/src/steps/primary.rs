@@ -2,14 +2,17 @@
 
 use super::claiming;
 use crate::action::outputs::Outputs;
-use crate::action::{comparison, crash, cut_off, demote, exit, fencing, operation, restart, switchover};
+use crate::action::{
+    comparison, crash, cut_off, demote, exit, fencing, fitness, operation, restart, switchover,
+};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::Target;
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{
-    self, health, heartbeat, lost_wal, maintenance, procedure, replication, sites, standby_cluster,
+    self, early_suspension, health, heartbeat, lost_wal, maintenance, procedure, replication, sites,
+    standby_cluster,
 };
 use crate::state::State;
 use crate::state::health::PROBE_GRACE;
@@ -18,7 +21,7 @@ use crate::state::requests::RestartStep;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 
 pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
-    if state.lease.is_suspended() {
+    if early_suspension::is_suspended(state) {
         return None;
     }
     let exiting = state.requests.is_exiting();
@@ -173,6 +176,7 @@ fn serve(state: &mut State, out: &mut Outputs) {
     } else if demotes_cluster(state) {
         stop_for_demotion(state, out);
     } else if !switch_over_if_disk_full(state, out)
+        && !fitness::hand_over_if_unfit(state, out)
         && state.role.must_finish_promotion()
         && !awaits_activation_response(state)
     {
@@ -255,6 +259,9 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
     }
     if let Some(next) = state.health.next_disk_full_switchover() {
         timers.add(next, Timer::Retry);
+    }
+    if let Some(due) = early_suspension::begins_at(state) {
+        timers.add(due, Timer::Fence);
     }
     if let Some(deadline) = query::failsafe::retry_deadline(state) {
         timers.add(deadline, Timer::Fence);

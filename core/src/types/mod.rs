@@ -2,6 +2,7 @@
 
 mod cluster_facts;
 mod config;
+mod fitness;
 mod ids;
 mod last_seen;
 mod sites;
@@ -12,6 +13,7 @@ pub use cluster_facts::ClusterFacts;
 pub(crate) use config::default_priority;
 pub use config::{Config, ConfigError, Strict};
 #[cfg(feature = "serde")]
+pub use fitness::Fitness;
 pub(crate) use ids::epoch_map;
 pub use ids::{
     DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,

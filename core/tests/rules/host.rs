@@ -133,7 +133,13 @@ pub(crate) fn quorum_record(epoch: u32, leader: &str, electable: &[&str]) -> Quo
 
 /// The record that a member publishes about itself, with this failover priority.
 pub(crate) fn member(name: &str, priority: u32) -> Member {
-    Member { name: name.into(), copy: data_dir_id(name), priority, sync_priority: 1 }
+    Member {
+        name: name.into(),
+        copy: data_dir_id(name),
+        priority,
+        sync_priority: 1,
+        fitness: Default::default(),
+    }
 }
 
 /// A member's WAL seal: its statement that it receives no more WAL of `epoch`.
@@ -460,7 +466,9 @@ impl Host {
         }
         outputs
             .into_iter()
-            .filter(|output| !matches!(output, Output::Ask(_) | Output::Suspend { .. }))
+            .filter(|output| {
+                !matches!(output, Output::Ask(_) | Output::Suspend { .. } | Output::SuspendEarly(_))
+            })
             .collect()
     }
 
@@ -511,7 +519,7 @@ impl Host {
                 Output::Reply(request, reply) => self.replies.push((request, reply)),
                 Output::Event(event) => self.events.push(event),
                 Output::Exit => self.exited = true,
-                Output::Ask(_) | Output::Suspend { .. } => {}
+                Output::Ask(_) | Output::Suspend { .. } | Output::SuspendEarly(_) => {}
             }
         }
         effects

@@ -129,3 +129,32 @@ fn only_a_standby_that_was_paused_waits_for_the_leader() {
     assert_eq!(delay_of_election(Span::ZERO), Span::ZERO);
     assert_eq!(delay_of_election(secs(3)), secs(2));
 }
+
+/// The synchronous primary `a`, which its standbys may replace after a second of silence.
+fn replaceable_leader() -> Host {
+    let config = Config { acks: 1, suspect_after: secs(1), suspend_timeout: Some(TIMEOUT), ..config("a") };
+    let mut a = Host::primary_with(config);
+    a.observe(writable(at(2, 200), &[("b", 200), ("c", 200)]));
+    a.settle();
+    a
+}
+
+#[test]
+fn primary_stops_answering_while_it_may_have_been_replaced() {
+    let mut a = replaceable_leader();
+    let began = a.now;
+    while !a.node.is_suspended() {
+        a.advance(ms(10));
+        a.input(Input::Wake);
+    }
+    assert!(a.now <= began + secs(1), "a successor can be elected by then");
+    assert!(a.now > began + ms(500) && a.node.suspended_until().is_none());
+    for _ in 0..2 {
+        let heartbeat = a.take_heartbeat();
+        a.respond(&heartbeat);
+        if !a.node.is_suspended() {
+            break;
+        }
+    }
+    assert!(!a.node.is_suspended() && a.node.is_primary(a.now));
+}

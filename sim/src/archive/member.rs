@@ -129,7 +129,7 @@ impl Member {
                 self.ledger.accept(history, SEGMENT, timeline);
             }
             // A suspended primary may have a successor, and reports no conflict.
-            self.conflict = (!is_own && node.suspended_until().is_none()).then_some(timeline);
+            self.conflict = (!is_own && !node.is_suspended()).then_some(timeline);
             true
         } else if self.ledger.may_open(history.timeline()) {
             archiver_runs && self.run_archiver(data, history, repository)

@@ -119,6 +119,10 @@ impl Postgres for AgentTask {
         guard
     }
 
+    async fn suspend_early(&self, is_suspended: bool) {
+        self.harness.change_world(|world, output| world.suspend_early(self.host, is_suspended, output));
+    }
+
     fn guard(&self) -> impl Future<Output = Guard> {
         self.when(|inbox| inbox.guard.pop_front())
     }

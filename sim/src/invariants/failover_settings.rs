@@ -5,6 +5,7 @@ use crate::world::event::HostId;
 use crate::world::layout::HOSTS_MAX;
 use primacy_core::event::Eligibility;
 use primacy_core::{Event, Node, Role, Span, Time};
+use std::cmp::Reverse;
 
 /// The allowance for late timers and a slow clock.
 const GRACE: Span = Span::secs(2);
@@ -33,7 +34,8 @@ pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Opti
     let mut others = view.members.values().filter(|member| member.name != config.me);
     let better = others.find(|member| {
         member.priority > 0
-            && (is_local(&member.name), member.priority) > (is_local(&config.me), config.priority)
+            && (Reverse(member.fitness), is_local(&member.name), member.priority)
+                > (Reverse(node.fitness()), is_local(&config.me), config.priority)
             && quorum.members.get(&member.name) == Some(&member.copy)
     })?;
     Some(format!(

@@ -50,6 +50,9 @@
 //! | I58 | `sites` | The cluster stays able to lose the leader's site while its remote standbys stream. |
 //! | I59 | `run` | Without standbys, a primary blocks commits in strict mode, and otherwise reports that it commits alone. |
 //! | I60 | `run` | A planned shutdown waits for the drain of the poolers, and an open transaction can postpone a switchover. |
+//! | I61 | `run` | An unfit member gets no reads, and leads only if no fit one can. |
+//! | I62 | `policies` | A replaced primary stops answering before its successor commits. |
+//! | I63 | `run` | A standby that gets reads is at most 10 s behind a serving leader. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

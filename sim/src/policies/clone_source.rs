@@ -1,13 +1,13 @@
-//! Invariant I22: a member clones only another standby that offers it, replays promptly, and has no WAL that the
+//! Invariant I22: a member clones only another fit standby that offers it, replays promptly, and has no WAL that the
 //! primary lacks. If such a standby streams on the primary's timeline, the primary is not cloned.
 //!
-//! The standbys' positions come from the simulated world. The faults are missing `clonefrom` tags and delayed replay.
+//! The standbys' positions come from the simulated world. The faults are missing `clonefrom` tags, corrupt pages and delayed replay.
 
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::postgres::{Process, Timeline};
-use primacy_core::Lsn;
 use primacy_core::policy::clone_source::{Standby, choose};
+use primacy_core::{Fitness, Lsn};
 
 /// The primary is assumed to retain one WAL segment behind a standby's receive position.
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -44,16 +44,31 @@ impl Check {
             let (offers_clone, end) = (rng.permille(800), data.position());
             let replay_lag = if rng.permille(200) { rng.between(0, 2 * SEGMENT_BYTES) } else { 0 };
             let (received, replayed) = (Lsn(end.lsn.0 + replay_lag), end.lsn);
-            standbys.push(Standby { name, offers_clone, streaming, timeline: end.epoch, received, replayed });
+            let fitness = if rng.permille(100) { Fitness::CorruptPages } else { Fitness::Fit };
+            standbys.push(Standby {
+                name,
+                offers_clone,
+                fitness,
+                streaming,
+                timeline: end.epoch,
+                received,
+                replayed,
+            });
             let contained = data.timeline().is_some_and(|last| primary.holds(last.epoch, last.by, end.lsn));
-            if name != me && offers_clone && streaming && replay_lag <= SEGMENT_BYTES && contained {
+            if name != me
+                && offers_clone
+                && fitness.is_fit()
+                && streaming
+                && replay_lag <= SEGMENT_BYTES
+                && contained
+            {
                 safe.push(name);
                 ideal |= data.timeline() == elected;
             }
         }
         match choose(me, epoch, &standbys) {
             Some(source) if !safe.contains(&source) => Err(format!(
-                "{me} would clone {source}, which does not offer it, replays late or has WAL that the primary lacks"
+                "{me} would clone {source}, which does not offer it, is unfit, replays late or has WAL that the primary lacks"
             )),
             None if ideal => Err(format!("{me} would clone the primary although a standby is suitable")),
             _ => Ok(()),

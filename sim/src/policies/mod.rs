@@ -6,6 +6,7 @@ mod clone_source;
 mod document;
 mod former_primary;
 mod pooler;
+mod replaced_reads;
 mod retry;
 mod routing;
 mod schedule;
@@ -26,6 +27,7 @@ pub(crate) struct Policies {
     document: document::Check,
     former_primary: former_primary::Check,
     pooler: pooler::Check,
+    replaced_reads: replaced_reads::Check,
     retry: retry::Check,
     routing: routing::Check,
     schedule: schedule::Check,
@@ -43,6 +45,7 @@ impl Policies {
             document: document::Check::new(seed),
             former_primary: former_primary::Check::new(seed),
             pooler: pooler::Check::new(seed),
+            replaced_reads: replaced_reads::Check::default(),
             retry: retry::Check::default(),
             routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
@@ -59,6 +62,9 @@ impl Policies {
     pub(crate) fn advance(&mut self, world: &World, roles_may_differ: bool) -> Result<(), Violation> {
         if roles_may_differ || self.routing.is_due(world.now) {
             self.routing.advance(world)?;
+        }
+        if roles_may_differ || self.replaced_reads.is_due() {
+            self.replaced_reads.advance(world).map_err(violated("I62", "replaced primary"))?;
         }
         if world.now < self.next_round { Ok(()) } else { self.round(world) }
     }

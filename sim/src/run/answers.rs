@@ -15,8 +15,15 @@ use primacy_core::{Input, Node, Span};
 pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
 
 /// The events that a run counts and traces.
-const DECISIONS: [&str; 6] =
-    [CRASH_FAILOVER, "crash_recovery", "cut_off", "storage_failed", "primary_suspended", "primary_resumed"];
+const DECISIONS: [&str; 7] = [
+    CRASH_FAILOVER,
+    "crash_recovery",
+    "cut_off",
+    "storage_failed",
+    "primary_suspended",
+    "primary_resumed",
+    "primary_unfit",
+];
 
 impl Run {
     /// Lets a run that has not started yet go beyond its plan: it adds crashes, slow periods and the phases after the quiet one, and

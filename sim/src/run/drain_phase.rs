@@ -1,4 +1,4 @@
-//! The last phase of a run, in which a switchover meets a long transaction through a pooler.
+//! The phase of a run in which a switchover meets a long transaction through a pooler.
 //!
 //! I60: a planned shutdown gives the transaction the whole `drain_timeout`. If the requester wants to keep transactions, the
 //! primary does not stop at all, unless its agent exits. A crash ends the drain.

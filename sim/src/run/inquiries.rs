@@ -9,7 +9,9 @@ use crate::rng::Rng;
 use crate::world::event::{Fault, HostId};
 use primacy_core::inquiry::{Answer, Release};
 use primacy_core::policy::address::LocalAddress;
+use primacy_core::policy::freshness::Freshness;
 use primacy_core::{Epoch, Incarnation, Input, OpId};
+use primacy_core::{Lsn, Time};
 use std::collections::VecDeque;
 
 #[derive(Clone)]
@@ -32,6 +34,8 @@ pub(super) struct Inquiries {
     pub disturbance: Option<Epoch>,
     /// The remaining steps of the handover phase, each with the time until the next one in microseconds.
     pub handover: VecDeque<(HandoverStep, u64)>,
+    /// The clients of the reads phase.
+    pub reads: Option<Reads>,
 }
 
 impl Inquiries {
@@ -47,6 +51,7 @@ impl Inquiries {
             rollback: VecDeque::new(),
             disturbance: None,
             handover: VecDeque::new(),
+            reads: None,
         }
     }
 }
@@ -152,4 +157,26 @@ pub(super) enum Interruption {
     Exit,
     /// The leader's PostgreSQL crashes.
     Crash,
+}
+
+/// The clients of one standby.
+#[derive(Clone)]
+pub(super) struct Reads {
+    pub leader: HostId,
+    pub standby: HostId,
+    pub freshness: Freshness,
+    /// When the store last reached the standby, on its clock.
+    pub store_seen: Time,
+    pub began: u64,
+    /// The faults that have not begun yet.
+    pub faults: Vec<Fault>,
+    /// The end of the primary's WAL at each read.
+    pub written: Vec<(u64, Lsn)>,
+}
+
+/// The standbys of the phase with an unfit member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Standbys {
+    pub unfit: HostId,
+    pub fit: HostId,
 }

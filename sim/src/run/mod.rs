@@ -24,6 +24,7 @@ mod outcome;
 mod phases;
 mod procedure;
 mod procedure_phase;
+mod reads_phase;
 mod reconfigure;
 mod restore_fault;
 mod restores;
@@ -37,6 +38,7 @@ mod stalled_standbys;
 mod state;
 mod step;
 mod transitions;
+mod unfit_phase;
 mod watch_lag;
 
 pub(crate) use answers::CRASH_FAILOVER;

@@ -1,7 +1,9 @@
 //! Moves a run through its phases, and checks the liveness condition that ends each.
 
 use super::outcome::Outcome;
+use super::reads_phase::READ_INTERVAL_US;
 use super::state::{Phase, Run};
+use super::unfit_phase::PUBLICATION_US;
 use crate::invariants::{Violation, progress, succession};
 use crate::plan::Plan;
 use crate::reconfiguration::{self, CONVERGENCE_US};
@@ -215,8 +217,25 @@ impl Run {
             },
             Phase::Drain(drain) => match self.watch_drain(drain) {
                 Some(drain) => self.enter(Phase::Drain(drain), HEALTH_CHECK_US),
+                None => {
+                    self.world.hosts[usize::from(drain.leader)].has_long_transaction = false;
+                    self.repair(None);
+                    self.enter(Phase::Drained, 5 * SETTLE_US);
+                }
+            },
+            Phase::Drained => self.enter_reading_phase(),
+            Phase::Reads => match self.read_from_standby() {
+                true => self.enter(Phase::Reads, READ_INTERVAL_US),
+                false => self.phase = Phase::Over,
+            },
+            Phase::Unfit(standbys) => match self.replace_primary(standbys) {
+                Some(length_us) => self.enter(Phase::UnfitElection(standbys), length_us),
                 None => self.phase = Phase::Over,
             },
+            Phase::UnfitElection(standbys) => {
+                self.require_fit_primary(standbys);
+                self.phase = Phase::Over;
+            }
             Phase::Procedure => match self.advance_procedure() {
                 Some(length_us) => self.enter(Phase::Procedure, length_us),
                 None => self.phase = Phase::Over,
@@ -228,6 +247,18 @@ impl Run {
     fn enter_drain_phase(&mut self) {
         match self.begin_drain() {
             Some(drain) => self.enter(Phase::Drain(drain), HEALTH_CHECK_US),
+            None => self.phase = Phase::Over,
+        }
+    }
+
+    /// Lets clients read beside a stale standby or an unfit one.
+    fn enter_reading_phase(&mut self) {
+        let is_stale = self.inquiries.as_mut().is_some_and(|inquiries| inquiries.rng.permille(400));
+        if is_stale && self.begin_reads() {
+            return self.enter(Phase::Reads, READ_INTERVAL_US);
+        }
+        match self.make_unfit() {
+            Some(standbys) => self.enter(Phase::Unfit(standbys), PUBLICATION_US),
             None => self.phase = Phase::Over,
         }
     }

@@ -1,6 +1,7 @@
 //! The state of a run, from its creation to its outcome.
 
 use super::bias::Bias;
+use super::inquiries::Standbys;
 use super::inquiries::{Drain, Inquiries, LostWal, Stalled};
 use super::losses::{Commit, LostWrites, Reverted};
 use super::outcome::{Counts, Outcome};
@@ -130,6 +131,14 @@ pub(super) enum Phase {
     LostWal,
     /// A switchover meets a long transaction through a pooler.
     Drain(Drain),
+    /// The cluster recovers from the drain.
+    Drained,
+    /// A standby falls behind while clients read.
+    Reads,
+    /// A standby has become unfit.
+    Unfit(Standbys),
+    /// The primary is replaced beside that standby.
+    UnfitElection(Standbys),
     /// The run has ended.
     Over,
 }

@@ -71,7 +71,7 @@ pub(crate) fn effect_label(effect: &Output) -> &'static str {
         Output::Reply(..) => "reply",
         Output::Event(_) => "emit event",
         Output::Ask(_) => "inquiry",
-        Output::Suspend { .. } => "suspend",
+        Output::Suspend { .. } | Output::SuspendEarly(_) => "suspend",
         Output::Exit => "exit",
     }
 }
@@ -92,6 +92,7 @@ pub(crate) fn is_explanation(event: &NodeEvent) -> bool {
             | NodeEvent::RevertedPrimary
             | NodeEvent::StorageFailed
             | NodeEvent::CutOff { .. }
+            | NodeEvent::PrimaryUnfit { .. }
             | NodeEvent::TtlPending { .. }
             | NodeEvent::PrimarySuspended { .. }
             | NodeEvent::PrimaryResumed
@@ -134,6 +135,7 @@ impl World {
                 }
                 Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
                 Output::Suspend { epoch, until } => self.request_suspension(host, epoch, until, output),
+                Output::SuspendEarly(is_suspended) => self.suspend_early(host, is_suspended, output),
                 effect => effects.push(effect),
             }
         }
@@ -237,6 +239,7 @@ impl World {
                 }
                 Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
                 Output::Suspend { epoch, until } => self.request_suspension(host, epoch, until, output),
+                Output::SuspendEarly(is_suspended) => self.suspend_early(host, is_suspended, output),
                 Output::Exit => {
                     self.host(host).agent = Agent::Down;
                     self.drop_agent_state(host);

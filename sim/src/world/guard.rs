@@ -30,7 +30,7 @@ impl World {
     fn fence(&self, host: HostId) -> Option<Fence> {
         let machine = &self.hosts[usize::from(host)];
         let SimGuard::Running(mut fence) = machine.guard else { return None };
-        if fence.is_suspended() && !machine.postgres.is_suspended() {
+        if (fence.is_suspended() || fence.is_suspended_early()) && !machine.postgres.is_suspended() {
             let _ = fence.step(self.local(host), Input::Exited, &self.guard_situation(host));
         }
         Some(fence)
@@ -43,7 +43,10 @@ impl World {
         self.host(host).guard = SimGuard::Running(fence);
         match decision {
             Decision::Continue | Decision::Refuse(_) => {}
-            Decision::Stop => unreachable!("the simulated guard measures no load"),
+            Decision::Stop => {
+                self.restart_hang_timer(host);
+                self.host(host).postgres.paused = true;
+            }
             Decision::Suspend => {
                 self.restart_hang_timer(host);
                 self.host(host).postgres.paused = true;
@@ -97,6 +100,13 @@ impl World {
     ) {
         self.step_guard(host, Input::Suspend { epoch, until });
         output.possible.push(Event::GuardFires(host));
+    }
+
+    /// Delivers the beginning or the end of an early suspension.
+    pub(crate) fn suspend_early(&mut self, host: HostId, is_suspended: bool, output: &mut StepOutput) {
+        if self.step_guard(host, Input::SuspendEarly(is_suspended)) == Some(Decision::Resume) {
+            self.resume_instance(host, output);
+        }
     }
 
     /// The time on the host's clock at which the guard acts next: its kill deadline, or the end of a suspension.

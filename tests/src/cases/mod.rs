@@ -50,6 +50,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("handover", failover::handover::CASES),
     ("health", failover::health::CASES),
     ("safe-defaults", failover::safe_defaults::CASES),
+    ("right-answers", failover::right_answers::CASES),
     ("sites", failover::sites::CASES),
     ("sql", failover::sql::CASES),
     ("standby-queries", failover::standby_queries::CASES),

@@ -29,6 +29,8 @@ pub(super) fn deb(hosts: &Hosts) -> Result<String> {
 
 pub(super) fn example(hosts: &Hosts) -> Result<String> {
     hosts.all[0].sh("install -g postgres -m 640 /etc/primacy/primacy.yml.example /etc/primacy/primacy.yml
+        sudo -u postgres primacy validate --ignore-listen-port /etc/primacy/primacy.yml 2>&1 | grep \"example's password\"
+        sed -i 's/change me/chosen/' /etc/primacy/primacy.yml
         sudo -u postgres primacy validate --ignore-listen-port /etc/primacy/primacy.yml")
 }
 

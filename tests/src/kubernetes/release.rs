@@ -76,11 +76,11 @@ impl<'a> Release<'a> {
         self.wait_healthy(3)
     }
 
-    /// Runs `helm install` or `helm upgrade` with the defaults, except for the image, the clients' access and further `options`.
+    /// Runs `helm install` or `helm upgrade` with the defaults, except for the image, the update strategy, the clients' access and further `options`.
     pub(super) fn helm(&self, command: &str, options: &str) -> Result<String> {
         let rules = json!(["local all all peer", HBA_LINE, "hostssl all all all scram-sha-256"]);
         self.sh(&format!(
-            "helm {command} shop {CHART} --set image.repository=localhost/primacy,image.tag=1 \
+            "helm {command} shop {CHART} --set image.repository=localhost/primacy,image.tag=1,updateStrategy=RollingUpdate \
              --set-json 'configuration.bootstrap.dcs.postgresql.pg_hba={rules}' {options}"
         ))
     }

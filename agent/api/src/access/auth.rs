@@ -21,7 +21,23 @@ use tokio::time::timeout;
 /// Whether the client passes the controls for requests that change something.
 pub(crate) async fn is_authorized(api: &Api, request: &Parts) -> bool {
     let client = request.extensions.get::<ClientInfo>().cloned().unwrap_or_default();
-    check(api, &api.settings.get().rest, &client, &request.headers, false).await.is_ok()
+    let rest = &api.settings.get().rest;
+    if rest.admits_only_members() {
+        return is_members_host(api, &client).await;
+    }
+    check(api, rest, &client, &request.headers, false).await.is_ok()
+}
+
+/// Whether the client is on this host or on that of another member.
+pub(crate) async fn is_members_host(api: &Api, client: &ClientInfo) -> bool {
+    let Some(address) = client.address else { return false };
+    let known = api.status.addresses.get();
+    if address.is_loopback() || known.own.contains(&address) || known.others.contains(&address) {
+        return true;
+    }
+    let own = api.settings.get().rest.connect.host.clone();
+    let hosts = Allowlist { hosts: vec![own], members: true, ..Allowlist::default() };
+    is_allowed(&hosts, &api.directory, Some(address)).await
 }
 
 pub(crate) async fn check(

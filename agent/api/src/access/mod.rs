@@ -5,12 +5,12 @@ pub(crate) mod auth;
 pub(crate) mod error_texts;
 mod origin;
 
-use crate::request::RequiredBody;
+use crate::request::OptionalBody;
 use crate::response::ApiResponse;
 use crate::state::Api;
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequest as _, Request};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use primacy_member::http::privacy;
 use primacy_member::http::server::ClientInfo;
@@ -27,7 +27,7 @@ static PERMIT_CHECKS: Semaphore = Semaphore::const_new(2);
 pub(crate) enum Callers {
     /// Every client.
     Anyone,
-    /// The clients that pass the configured controls. As in Patroni, that is every client if there are none.
+    /// The clients that pass the configured controls. If there are none, a change needs a member's host or a [`Permit`].
     Operators,
     /// Like `Operators`, but the leader's agent need not be on the allowlist.
     Leader,
@@ -88,19 +88,24 @@ async fn enforce(api: &Api, rule: Rule, request: Request) -> Result<Request, Api
     if is_mutating(request.method()) {
         origin::check(rest, request.headers())?;
     }
+    let mut needs_permit = false;
     if ![Callers::Anyone, Callers::Signed].contains(&rule.callers) {
         let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
         let is_leader =
             rule.callers == Callers::Leader && auth::may_be_leader(api, &client, request.headers());
         auth::check(api, rest, &client, request.headers(), is_leader).await?;
-        if let Some(Identified(mark)) = request.extensions().get().filter(|_| !rest.is_open()) {
+        let is_stranger =
+            rest.admits_only_members() && !is_leader && !auth::is_members_host(api, &client).await;
+        needs_permit = is_stranger && is_mutating(request.method());
+        if let Some(Identified(mark)) = request.extensions().get().filter(|_| !rest.is_open() && !is_stranger)
+        {
             mark.get_or_init(|| ());
         }
     }
     let request = if rest.authenticates() {
         request
     } else {
-        admit_unauthenticated(api, rule.callers, request).await?
+        admit_unauthenticated(api, rule.callers, needs_permit, request).await?
     };
     if rule.carries_data {
         privacy::check_server(&settings).map_err(|exposure| forbidden(exposure.to_string()))?;
@@ -108,35 +113,35 @@ async fn enforce(api: &Api, rule: Rule, request: Request) -> Result<Request, Api
     Ok(request)
 }
 
-/// Decides on a request to an API that has no authentication.
+/// Decides on a request to an API that has no authentication. `needs_permit` means that it is a change from another host than a
+/// member's, and that no allowlist admits it.
 async fn admit_unauthenticated(
     api: &Api,
     callers: Callers,
+    needs_permit: bool,
     request: Request,
 ) -> Result<Request, ApiResponse> {
-    match callers {
-        Callers::Anyone | Callers::Operators | Callers::Leader | Callers::Signed => Ok(request),
-        Callers::Authenticated => Err(needs_authentication(request.uri().path())),
-        Callers::AuthenticatedOrPause => {
-            let request = buffered(request).await?;
-            if !only_changes_pause(request.body()) {
-                return Err(needs_authentication(request.uri().path()));
-            }
-            Ok(request.map(Body::from))
-        }
-        Callers::AuthenticatedOrPermit => {
-            let request = buffered(request).await?;
-            let resource = format!("/{}", first_segment(request.uri().path()));
-            redeem_permit(api, &resource, request.headers(), request.body()).await?;
-            Ok(request.map(Body::from))
-        }
+    let needs_permit = needs_permit || callers == Callers::AuthenticatedOrPermit;
+    if callers == Callers::Authenticated {
+        return Err(needs_authentication(request.uri().path()));
     }
+    if !needs_permit && callers != Callers::AuthenticatedOrPause {
+        return Ok(request);
+    }
+    let request = buffered(request).await?;
+    if callers == Callers::AuthenticatedOrPause && !only_changes_pause(request.body()) {
+        return Err(needs_authentication(request.uri().path()));
+    }
+    if needs_permit {
+        redeem_permit(api, callers, &request).await?;
+    }
+    Ok(request.map(Body::from))
 }
 
 /// Reads the body.
 async fn buffered(request: Request) -> Result<Request<Bytes>, ApiResponse> {
     let (head, body) = request.into_parts();
-    let RequiredBody(body) = RequiredBody::from_request(Request::from_parts(head.clone(), body), &()).await?;
+    let OptionalBody(body) = OptionalBody::from_request(Request::from_parts(head.clone(), body), &()).await?;
     Ok(Request::from_parts(head, body))
 }
 
@@ -159,12 +164,17 @@ fn only_changes_pause(body: &[u8]) -> bool {
     !section.is_empty() && pause::without(section).is_empty()
 }
 
-async fn redeem_permit(api: &Api, path: &str, headers: &HeaderMap, body: &[u8]) -> Result<(), ApiResponse> {
-    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let Some(permit) = Permit::presented(authorization.unwrap_or_default(), path, body) else {
+async fn redeem_permit(api: &Api, callers: Callers, request: &Request<Bytes>) -> Result<(), ApiResponse> {
+    let resource = format!("/{}", first_segment(request.uri().path()));
+    let authorization = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let Some(permit) = Permit::presented(authorization.unwrap_or_default(), &resource, request.body()) else {
+        let others = match callers {
+            Callers::AuthenticatedOrPermit => "",
+            _ => ". Other programs must run on a member's host, or on one in restapi.allowlist",
+        };
         return Err(forbidden(format!(
             "{}: without restapi.authentication or restapi.verify_client, this request is accepted only from a primacy command \
-             or agent that can write to the store; if you have used one, upgrade it",
+             or agent that can write to the store; if you have used one, upgrade it{others}",
             permits::REQUIRED
         )));
     };

@@ -75,6 +75,10 @@ const CLIENTS: [Client; 6] = [
     Client::PoolerKey,
 ];
 
+fn local_client() -> ClientInfo {
+    ClientInfo { address: Some([127, 0, 0, 1].into()), ..ClientInfo::default() }
+}
+
 async fn status(router: Router, request: Request) -> u16 {
     let Ok(response) = TowerToHyperService::new(router).call(request).await;
     response.status().as_u16()
@@ -103,7 +107,7 @@ async fn is_admitted(api: &Api, method: &str, path: &str, client: Client) -> boo
 }
 
 /// Whether the manual admits `client`, if the member authenticates clients with `required`.
-fn is_expected(request: &Documented, required: Option<Client>, client: Client) -> bool {
+fn is_expected(request: &Documented, required: Option<Client>, client: Client, has_allowlist: bool) -> bool {
     let cell = if required.is_some() { request.with_authentication } else { request.without_authentication };
     match cell {
         // The handler rejects the body before it looks for a signature.
@@ -111,7 +115,8 @@ fn is_expected(request: &Documented, required: Option<Client>, client: Client) -
         "Credentials" => required == Some(client),
         "A pooler's key" => client == Client::PoolerKey,
         "Permit" => client == Client::Permit,
-        "Nobody" | "Anyone, only for `pause`" => false,
+        "A member's host, or a permit" => has_allowlist || client == Client::Permit,
+        "Nobody" | "A member's host or a permit, only for `pause`" => false,
         other => panic!("unknown cell {other:?}"),
     }
 }
@@ -136,7 +141,7 @@ async fn each_route_admits_the_documented_clients() {
         for request in documented() {
             for client in CLIENTS {
                 let is_admitted = is_admitted(&api, request.method, request.path, client).await;
-                let is_expected = is_expected(&request, required, client);
+                let is_expected = is_expected(&request, required, client, false);
                 assert_eq!(is_admitted, is_expected, "{request:?} from {client:?} with {restapi:?}");
             }
         }
@@ -158,7 +163,8 @@ async fn the_allowlist_applies_as_documented() {
                 };
                 for client in CLIENTS {
                     let is_admitted = is_admitted(&api, request.method, request.path, client).await;
-                    let is_expected = is_expected(&request, required, client) && (is_listed || !applies);
+                    let is_expected =
+                        is_expected(&request, required, client, true) && (is_listed || !applies);
                     assert_eq!(
                         is_admitted, is_expected,
                         "{request:?} from {client:?} with {restapi:?}, {network}"
@@ -194,8 +200,14 @@ async fn an_unlisted_change_reaches_no_handler() {
     let witness = witness::router(&api.settings.get(), &report, api.rotator.clone());
     for path in listed.iter().map(|it| it.path) {
         for method in ["POST", "PATCH", "PUT", "DELETE"] {
-            let request =
-                || Request::builder().method(method).uri(path).body(Body::empty()).expect("a request");
+            let request = || {
+                Request::builder()
+                    .method(method)
+                    .uri(path)
+                    .extension(local_client())
+                    .body(Body::empty())
+                    .expect("a request")
+            };
             if !listed.iter().any(|it| it.method == method && it.path == path) {
                 assert_eq!(status(member.clone(), request()).await, 501, "{method} {path}");
                 assert!(!is_admitted(&api, method, path, Client::Anonymous).await, "{method} {path}");
@@ -213,7 +225,15 @@ async fn without_authentication_only_a_patch_of_pause_keys_is_admitted() {
     // `PUT` would remove all other keys.
     for (method, is_refused) in [("PATCH", false), ("PUT", true)] {
         let request = Request::builder().method(method).uri("/config").header("content-length", body.len());
-        let request = request.body(Body::from(body)).expect("a request");
+        let request = request.extension(local_client()).body(Body::from(body)).expect("a request");
         assert_eq!(status(router(test_api("")), request).await == 403, is_refused, "{method}");
     }
+}
+
+#[tokio::test]
+async fn without_any_control_the_hosts_of_members_are_admitted() {
+    let api = test_api("");
+    assert!(!is_admitted(&api, "POST", "/reinitialize", Client::Anonymous).await);
+    api.status.addresses.writer().update(|known| known.others.insert([192, 0, 2, 1].into()));
+    assert!(is_admitted(&api, "POST", "/reinitialize", Client::Anonymous).await);
 }

@@ -98,7 +98,7 @@ struct Facts {
     /// PostgreSQL accepts connections, and no operation on it is in progress.
     running: bool,
     streaming: bool,
-    /// A full volume keeps applications out.
+    /// This standby must get no clients, as when a volume is full or it is stale.
     rejects_clients: bool,
     sync_role: Option<SyncRole>,
     quorum_mode: bool,
@@ -129,7 +129,8 @@ impl Facts {
             standby_leader: status.is_standby_leader && status.is_standby,
             replica: status.is_standby && !status.is_standby_leader,
             rejects_clients: snapshot.disk_limit.rejects_clients()
-                || snapshot.unfit_standby().is_some()
+                || snapshot.refuses_reads()
+                || snapshot.untrusted_standby().is_some()
                 || snapshot.node.as_deref().is_some_and(primacy_core::Node::has_handed_over),
             streaming: status.is_streaming,
             sync_role: status.sync_role,

@@ -4,13 +4,14 @@ use crate::request::{Params, RequiredBody};
 use crate::response::{ApiResponse, ApiResult};
 use crate::state::Api;
 use axum::extract::{Query, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{Extensions, HeaderMap, StatusCode, header};
 use primacy_core::policy::pooler::Announcement;
 use primacy_core::policy::routing::LONGEST_WAIT;
 use primacy_features::pooler::keys::{KeyGrant, KeyRequest, Keys};
 use primacy_features::pooler::protocol::{KeyState, PoolerAnswer, PoolerReport, parse_report};
 use primacy_features::setup::admission;
 use primacy_member::host::clock::{deadline, now};
+use primacy_member::http::server::ClientInfo;
 use primacy_member::log::rate_limit;
 use serde_json::json;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,18 +30,27 @@ pub(crate) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
 }
 
 /// Records the report in `pooler`. With `seen=VERSION`, waits until there is news for that pooler, or for [`LONGEST_WAIT`].
-pub(crate) async fn get(State(api): State<Api>, Query(query): Params, headers: HeaderMap) -> ApiResult {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    Query(query): Params,
+    extensions: Extensions,
+    headers: HeaderMap,
+) -> ApiResult {
     let parameter = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let key = judge_key(&api, &headers).await?;
     let report = parameter("pooler").and_then(parse_report);
-    if let Some(report) = &report {
-        api.poolers.record(report.clone(), key);
-    }
     if key == KeyState::Refused {
+        let sender = extensions.get::<ClientInfo>().and_then(|client| client.address);
+        if let Some((report, sender)) = report.zip(sender) {
+            api.poolers.record(report.without_texts(sender), key);
+        }
         return Err(ApiResponse::text(
             StatusCode::FORBIDDEN,
             "the pooler's key is not valid in this cluster",
         ));
+    }
+    if let Some(report) = &report {
+        api.poolers.record(report.clone(), key);
     }
     let poolers = &api.poolers;
     let end = deadline(LONGEST_WAIT);

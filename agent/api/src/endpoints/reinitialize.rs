@@ -6,6 +6,7 @@ use crate::response::{ApiResponse, ApiResult};
 use crate::state::Api;
 use axum::extract::State;
 use axum::http::StatusCode;
+use primacy_core::Fitness;
 use primacy_core::event::NeedsOperator;
 use primacy_core::output::Reply;
 use primacy_core::policy::reclone_space::Consent;
@@ -37,6 +38,9 @@ pub(crate) struct ReinitializeRequest {
 pub(crate) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
     let ReinitializeRequest { consent, from_leader, delete_old_data } = parse(&body)?;
     check_leader(&api, consent).await?;
+    if !consent {
+        check_source(&api, from_leader)?;
+    }
     let delete_for_space = match (delete_old_data, consent) {
         (false, _) => Consent::Never,
         (true, false) => Consent::Redundant,
@@ -98,6 +102,25 @@ async fn check_leader(api: &Api, consent: bool) -> Result<(), ApiResponse> {
         }
         tokio::time::sleep(POSITION_DELAY / 20).await;
     }
+}
+
+/// Refuses to replace this member's data by a clone of a leader with corrupt pages.
+fn check_source(api: &Api, from_leader: bool) -> Result<(), ApiResponse> {
+    let me = api.settings.get().name.clone();
+    let contents = api.directory.get();
+    let Some(node) = api.status.node().filter(|node| node.instance().data().is_some()) else { return Ok(()) };
+    let Some(lease) = node.view().lease.as_ref().filter(|lease| lease.holder != me) else { return Ok(()) };
+    let is_damaged =
+        node.view().members.get(&lease.holder).is_some_and(|it| it.fitness == Fitness::CorruptPages);
+    let has_other_source = !from_leader && contents.clone_source(&me, lease.epoch).is_some();
+    if is_damaged && !has_other_source {
+        return Err(ask_consent(&format!(
+            "the leader {} has corrupt pages, so its clone would fail or have them too, and this member may have the only \
+             intact copy. Switch over to an intact member first",
+            lease.holder
+        )));
+    }
+    Ok(())
 }
 
 /// Parses the body. The field `force`, which Patroni's clients send, is ignored.

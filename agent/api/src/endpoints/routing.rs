@@ -58,12 +58,13 @@ fn offer(api: &Api, now: Time) -> Offer {
     let is_closed = rejects || postmaster.is_some_and(has_exited);
     match &mut offer {
         Offer::Leader { admits_until, .. } if is_closed => *admits_until = None,
-        Offer::Standby { .. } if is_closed || is_full || snapshot.unfit_standby().is_some() => {
+        Offer::Standby { .. } if is_closed || is_full || snapshot.untrusted_standby().is_some() => {
             return Offer::Down;
         }
         Offer::Standby { replayed, noloadbalance, .. } => {
             *replayed = replay_end.unwrap_or_default();
-            *noloadbalance = api.settings.get().tags.get("noloadbalance").is_some_and(tags::is_true);
+            let is_tagged = api.settings.get().tags.get("noloadbalance").is_some_and(tags::is_true);
+            *noloadbalance |= is_tagged || snapshot.is_stale;
         }
         _ => {}
     }

@@ -92,6 +92,8 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
         field::PROGRESS.name(),
         field::WAITS.name(),
         field::COMMITS_ALONE.name(),
+        field::FITNESS.name(),
+        field::STALE.name(),
         field::PENDING_RESTART.name(),
         field::PENDING_RESTART_REASON.name(),
         field::SCHEDULED_RESTART.name(),
@@ -219,6 +221,7 @@ mod tests {
                 copy: DataDirId(copy),
                 priority: 1,
                 sync_priority: 1,
+                fitness: Default::default(),
             })
         };
         let rule = |acks| {

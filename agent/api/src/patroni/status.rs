@@ -85,6 +85,11 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::GUARD, snapshot.details.guard_weak.as_ref().map(|_| "weak".to_owned()));
     key.set(field::PROGRESS, snapshot.progress.clone());
     key.set_flag(field::COMMITS_ALONE, node.as_ref().is_some_and(|node| node.commits_alone));
+    let rebuild = primacy_postgres::rebuild_time(snapshot.software.unverified_bytes).as_secs();
+    key.set(field::FITNESS, snapshot.node.as_ref().map(|node| node.fitness()).filter(|it| !it.is_fit()));
+    key.set_flag(field::STALE, snapshot.is_stale);
+    key.set(field::ACCEPTED_MISMATCHES, snapshot.software.accepted.clone());
+    key.set(field::REBUILD_SECONDS, (rebuild > 0).then_some(rebuild));
     key.set(field::WAITS, snapshot.local_wait());
     key.set(field::LOGICAL_SLOTS, logical_slots);
     key.set(field::ARCHIVE, snapshot.archive.clone());

@@ -326,8 +326,7 @@ impl PgBackRest {
                 self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &path])).await?;
             }
         }
-        self.output(self.command(&["expire"])).await?;
-        Ok(())
+        self.expire(&stanza.backups).await
     }
 }
 

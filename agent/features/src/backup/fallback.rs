@@ -2,7 +2,8 @@
 //! the same target.
 
 use super::Progress;
-use super::manifest::{self, Tablespace, Unreadable};
+use super::manifest::{self, Manifest, Tablespace, Unreadable};
+use super::page_errors;
 use super::pgbackrest::PgBackRest;
 use anyhow::Context as _;
 use std::path::Path;
@@ -44,14 +45,15 @@ impl PgBackRest {
         files: &Files<'_>,
         progress: Progress<'_>,
     ) -> anyhow::Result<Used> {
-        let mut label = files.labels.first().context("no backup is named")?;
+        let mut others = self.intact_first(files.labels, progress).await.into_iter();
+        let mut label = others.next().context("no backup is named")?;
         let mut is_repeated = false;
         loop {
             let Damage { error, holder } = match self.try_backup(files, label, is_repeated, progress).await? {
                 Ok(tablespaces) => return Ok(Used { label: label.clone(), tablespaces }),
                 Err(damage) => damage,
             };
-            let Some(earlier) = files.labels.iter().find(|it| *it < label && **it < holder) else {
+            let Some(earlier) = others.find(|it| **it < holder || *it > label) else {
                 let others = if files.labels.len() > 1 { ", and no earlier one can replace it" } else { "" };
                 return Err(error.context(format!("backup {label} is damaged{others}")));
             };
@@ -64,6 +66,28 @@ impl PgBackRest {
         }
     }
 
+    /// Moves the newest `labels` to the end for as long as they have page errors, unless all have.
+    async fn intact_first<'a>(&self, labels: &'a [String], progress: Progress<'_>) -> Vec<&'a String> {
+        let mut ordered: Vec<_> = labels.iter().collect();
+        let mut newest_damage = None;
+        for (at, label) in labels.iter().enumerate() {
+            // The attempt to restore it reports an unreadable manifest.
+            let files =
+                self.load_manifest(label).await.map(|manifest| manifest.damaged_files).unwrap_or_default();
+            if files.is_empty() {
+                if let Some(damage) = newest_damage {
+                    progress(&format!(
+                        "warning: {damage}, so the earlier backup {label} is restored, with more WAL"
+                    ));
+                }
+                ordered.rotate_left(at);
+                break;
+            }
+            newest_damage.get_or_insert_with(|| page_errors::describe(label, &files));
+        }
+        ordered
+    }
+
     async fn try_backup(
         &self,
         files: &Files<'_>,
@@ -71,13 +95,20 @@ impl PgBackRest {
         is_repeated: bool,
         progress: Progress<'_>,
     ) -> anyhow::Result<Result<Vec<Tablespace>, Damage>> {
-        let tablespaces = match self.load_manifest(label).await {
+        let Manifest { tablespaces, damaged_files } = match self.load_manifest(label).await {
             Err(error) if error.is::<Unreadable>() => {
                 return Ok(Err(Damage { error, holder: label.to_owned() }));
             }
             loaded => loaded?,
         };
         let mut command = self.restore_command(files, label, &tablespaces)?;
+        if !damaged_files.is_empty() {
+            let damage = page_errors::describe(label, &damaged_files);
+            progress(&format!(
+                "warning: {damage}. Queries fail on those pages, unless the WAL replaces them"
+            ));
+            self.tolerate_page_errors(&mut command).await?;
+        }
         if is_repeated {
             // This compares the files of the failed attempt with their checksums, and deletes the others.
             command.arg("--delta");

@@ -19,6 +19,13 @@ pub(super) struct Tablespace {
     pub destination: PathBuf,
 }
 
+/// What a backup's manifest says.
+pub(super) struct Manifest {
+    pub tablespaces: Vec<Tablespace>,
+    /// The files that had a page with a wrong checksum, relative to the data directory.
+    pub damaged_files: Vec<String>,
+}
+
 /// The error for a backup that is listed, but has no usable manifest.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreadable {
@@ -34,15 +41,16 @@ pub(super) enum Unreadable {
 }
 
 impl PgBackRest {
-    /// Has pgBackRest load the manifest of the backup `label`, and returns its tablespaces. The error can be
-    /// [`Unreadable`].
-    pub(super) async fn load_manifest(&self, label: &str) -> anyhow::Result<Vec<Tablespace>> {
+    /// Has pgBackRest load the manifest of the backup `label`. The error can be [`Unreadable`].
+    pub(super) async fn load_manifest(&self, label: &str) -> anyhow::Result<Manifest> {
         let output = self.output(self.command(&["info", "--output=json", "--set", label, BRIEF])).await?;
         let info: Value = serde_json::from_str(&output.replace(char::is_control, " "))
             .context("the output of `pgbackrest info` has an unknown format")?;
         let mut backups = info[0]["backup"].as_array().into_iter().flatten();
         if let Some(listed) = backups.find(|it| it["label"] == label) {
-            return Ok(Option::deserialize(&listed["tablespace"])?.unwrap_or_default());
+            let tablespaces = Option::deserialize(&listed["tablespace"])?.unwrap_or_default();
+            let damaged_files = Option::deserialize(&listed["error-list"])?.unwrap_or_default();
+            return Ok(Manifest { tablespaces, damaged_files });
         }
         let error = info[0]["repo"][0]["status"]["message"].as_str().unwrap_or_default();
         let is_malformed =

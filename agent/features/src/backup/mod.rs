@@ -32,6 +32,7 @@ pub mod member;
 mod metrics;
 mod origin;
 mod other_writer;
+mod page_errors;
 pub mod pgbackrest;
 mod process;
 pub mod protocol;

@@ -192,9 +192,18 @@ impl PgBackRest {
     /// Fails unless the installed pgBackRest supports the repository and, if it is given, this version of
     /// PostgreSQL.
     pub(crate) async fn check_version(&self, postgres: Option<Version>) -> anyhow::Result<()> {
+        check_version(self.reported_version().await?.trim(), postgres, &self.backup)
+    }
+
+    /// The numbers of the installed version.
+    pub(super) async fn installed_version(&self) -> anyhow::Result<Vec<u32>> {
+        Ok(version_numbers(&self.reported_version().await?))
+    }
+
+    async fn reported_version(&self) -> anyhow::Result<String> {
         let mut command = process::command("pgbackrest", Some(Signal::TERM));
         command.arg("version");
-        check_version(self.output(command).await?.trim(), postgres, &self.backup)
+        self.output(command).await
     }
 }
 
@@ -267,9 +276,12 @@ fn percentage(line: &str) -> Option<u8> {
     line.rsplit_once("%)")?.0.rsplit_once(' ')?.1.split('.').next()?.parse().ok()
 }
 
+fn version_numbers(reported: &str) -> Vec<u32> {
+    reported.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
+}
+
 fn check_version(reported: &str, postgres: Option<Version>, backup: &Backup) -> anyhow::Result<()> {
-    let numbers = reported.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
-    let installed: Vec<u32> = numbers.collect();
+    let installed = version_numbers(reported);
     installed.first().with_context(|| format!("`pgbackrest version` printed {reported:?}"))?;
     let major = postgres.map(|version| version.to_string()).unwrap_or_default();
     let for_server = match major.as_str() {

@@ -3,3 +3,4 @@
 pub mod access;
 pub mod failure;
 pub mod preconditions;
+pub mod request;

@@ -4,6 +4,8 @@ use primacy_core::policy::pooler::Announcement;
 use primacy_member::host::escape::printable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
 
 /// The path of the request.
 pub const PATH: &str = "/pooler";
@@ -37,6 +39,20 @@ pub struct PoolerReport {
 impl PoolerReport {
     /// The most entries of a list.
     pub const ENTRIES_MAX: usize = 8;
+
+    /// What is kept of a report without a valid key: no text of its own, and one entry for each `sender`.
+    #[must_use]
+    pub fn without_texts(&self, sender: IpAddr) -> PoolerReport {
+        let mut hasher = DefaultHasher::new();
+        sender.hash(&mut hasher);
+        PoolerReport {
+            id: hasher.finish(),
+            name: format!("at {sender}"),
+            is_running: self.is_running,
+            is_stopping: self.is_stopping,
+            ..PoolerReport::default()
+        }
+    }
 }
 
 /// The connections of one role to one database.

@@ -2,17 +2,21 @@
 
 use super::Guard;
 use crate::log;
+use crate::permissions;
 use crate::silence::Silence;
 use primacy_core::guard::Input;
 
 impl Guard {
-    /// Stops the processes of an overloaded host ahead of the deadline.
+    /// Stops the processes ahead of the deadline.
     pub(super) fn stop_early(&mut self) {
         self.broadcast.iter().for_each(|broadcast| broadcast.stop());
         self.instance.suspend();
-        log::emit(
-            "the host is overloaded and the lease renewal is overdue; suspending PostgreSQL until the lease is renewed",
-        );
+        let reason = if self.fence.is_suspended_early() {
+            "neither the store nor a standby has confirmed the lease, so a failover may begin"
+        } else {
+            "the host is overloaded and the lease renewal is overdue"
+        };
+        log::emit(&format!("{reason}; suspending PostgreSQL until the lease is renewed"));
     }
 
     pub(super) fn resume_processes(&mut self) {
@@ -56,6 +60,9 @@ impl Guard {
     }
 
     fn silence_connections(&mut self) {
+        if !permissions::can_silence() {
+            return;
+        }
         let results: Vec<_> = self.instance.backends().into_iter().map(|pid| self.silence.add(pid)).collect();
         if let Some(error) = results.into_iter().find_map(Result::err) {
             log::emit(&format!(

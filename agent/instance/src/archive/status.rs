@@ -33,7 +33,7 @@ impl Archiver {
         let survey = self.state().survey.clone();
         // A suspended primary may have a successor, whose restores need the files that it would advise
         // moving away.
-        let is_suspended = self.status.node_is(|node| node.suspended_until().is_some());
+        let is_suspended = self.status.node_is(primacy_core::Node::is_suspended);
         let mut status = survey.as_ref().map(|survey| {
             let leads = survey.leads && self.leads(survey.history.timeline()) && !is_suspended;
             let upgrade = elections::last_upgrade(&self.directory.get().notes);

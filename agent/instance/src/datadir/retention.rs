@@ -2,10 +2,11 @@
 //! space. Also keeps the inventory by which the remains of a deleted data directory are recognized.
 
 use crate::context::Context;
+use crate::datadir::space;
 use primacy_member::host::clock::tick;
 use primacy_member::host::tasks::spawn_permanent;
 use primacy_os::spawn_blocking;
-use primacy_postgres::{Instant, Postgres};
+use primacy_postgres::{Instant, Postgres, QuarantinedDir};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -31,8 +32,11 @@ pub(crate) async fn run(ctx: Context) {
         let runtime = Handle::current();
         let postgres = ctx.postgres.clone();
         let keep = ctx.settings().aside;
+        let view = ctx.with_node(|node| node.view().clone());
+        let is_redundant =
+            move |dir: &QuarantinedDir| view.as_ref().is_some_and(|view| space::is_redundant(view, dir));
         let pruned =
-            spawn_blocking(move || runtime.block_on(async { postgres.prune_quarantine(keep, until).await }));
+            spawn_blocking(move || runtime.block_on(postgres.prune_quarantine(keep, is_redundant, until)));
         let pruned = match pruned.await {
             Ok(pruned) => pruned,
             // The runtime is shutting down.

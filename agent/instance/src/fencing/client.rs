@@ -215,6 +215,14 @@ impl GuardClient {
         }
     }
 
+    /// Begins or ends an early suspension. A guard that does not answer is detected by the next renewal.
+    pub(crate) async fn suspend_early(&self, is_suspended: bool) {
+        let Some(client) = self.connected() else { return };
+        if let Err(error) = client.suspend_early(is_suspended, Instant::now() + REQUEST_TIMEOUT).await {
+            tracing::warn!(%error, is_suspended, "the guard has not confirmed a change of the early suspension");
+        }
+    }
+
     /// The last acknowledged state of a guard that is slow but working. It still enforces that deadline.
     pub(crate) fn state_if_busy(&self) -> Option<Guard> {
         self.connected().filter(|client| client.is_busy(&self.proc)).map(|client| state(client.armed()))

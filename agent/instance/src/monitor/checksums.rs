@@ -10,7 +10,7 @@ use primacy_postgres::ChecksumStatus;
 use std::cell::Cell;
 use std::sync::Arc;
 
-const INTERVAL: Span = Span::secs(10);
+const INTERVAL: Span = Span::secs(5);
 
 /// Reads the checksum statistics at intervals, without delaying the probes.
 pub(super) struct ChecksumWatch {

@@ -51,7 +51,7 @@ pub(super) async fn basebackup(
     let room = space::require_room(ctx, source, operation).await?;
     evacuate(ctx, &room, by).await.map_err(failure)?;
     if let Some((standby, address)) = tagged_source(ctx, operation).filter(|_| is_leader) {
-        tracing::info!("cloning from the standby {standby}, which has the clonefrom tag");
+        tracing::info!("cloning from the standby {standby} instead of the leader");
         // Reserve a slot on the leader now: the new standby will stream from it, and needs the WAL written
         // during the clone.
         ctx.postgres.reserve_slot(source, by).await;

@@ -14,6 +14,7 @@ use crate::convert::{failure, state_failure};
 use crate::datadir::generation::{self, Generations};
 use crate::datadir::{last_seen, retention, state_file};
 use crate::fencing::{GuardClient, GuardRunner};
+use crate::fitness::FitnessWatch;
 use crate::monitor::Monitor;
 use crate::replication::{Follower, SlotManager};
 use crate::timing::RETRY_INTERVAL;
@@ -43,6 +44,7 @@ pub(crate) struct Executor {
     follower: Rc<Follower>,
     slots: Rc<SlotManager>,
     primary: PrimarySetup,
+    fitness: FitnessWatch,
     stop_lease: StopLease,
     archiver: Archiver,
     rewinder: Rewinder,
@@ -70,6 +72,7 @@ impl Executor {
         rewind::kill_leftover_programs(&ctx).await;
         Executor {
             primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver.clone()),
+            fitness: FitnessWatch::start(ctx.clone()),
             stop_lease: StopLease::new(ctx.clone()),
             archiver,
             rewinder: Rewinder::new(ctx.clone()),
@@ -111,6 +114,11 @@ impl Executor {
     /// Records that the core has requested no operation for a while, so any planned stop is over or cancelled.
     pub(crate) fn note_idle(&self) {
         self.stop_lease.restore();
+    }
+
+    /// Records that the core has seen the result of the last operation, or has cancelled it.
+    pub(crate) fn operation_ended(&self) {
+        self.fitness.operation_ended();
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
@@ -223,7 +231,9 @@ impl Executor {
             }
             Op::StartInPlace => {
                 self.follower.clear_source();
+                self.fitness.before_primary_start().await.map_err(failure)?;
                 postgres.start_primary(&runner, by).await.map_err(failure)?;
+                self.fitness.before_clients().await.map_err(failure)?;
                 self.primary.initialize(operation).await
             }
             Op::Follow(member) => {
@@ -267,6 +277,7 @@ impl Executor {
         let by = instant(operation.until);
         hooks::pre_promote(ctx, &self.guard, operation).await?;
         self.slots.before_promotion().await;
+        self.fitness.before_clients().await.map_err(failure)?;
         postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
         self.follower.clear_source();
         self.slots.after_promotion(&self.monitor.last()).await;

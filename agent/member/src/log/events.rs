@@ -60,6 +60,7 @@ fn is_warning(event: &Event) -> bool {
         | Event::RevertedPrimary
         | Event::StorageFailed
         | Event::CutOff { .. }
+        | Event::PrimaryUnfit { .. }
         | Event::TtlPending { .. }
         | Event::PrimarySuspended { .. }
         | Event::SwitchoverPostponed

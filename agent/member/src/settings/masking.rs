@@ -58,7 +58,7 @@ pub fn exposure(settings: &Settings) -> Option<String> {
 }
 
 /// The remedy for an [`exposure`].
-pub const REMEDY: &str = "set restapi.authentication and `restapi.mask_config: true` on all members (/usr/share/primacy/docs/operations/security.md)";
+pub const REMEDY: &str = "remove `restapi.mask_config: false`, and any allowlist that admits every address, on all members (/usr/share/primacy/docs/operations/security.md)";
 
 /// An error for each key that exists only to hold a secret. Earlier releases have stored such keys, so only a change is refused.
 pub(super) fn secret_keys(section: &Section) -> Vec<String> {

@@ -83,6 +83,8 @@ pub struct Settings {
     pub pooler_key_file: Option<PathBuf>,
     /// Whether the agent copies PostgreSQL's log to its standard output.
     pub forwards_postgres_log: bool,
+    /// The file sets `primacy.suspend_timeout`.
+    pub has_suspend_timeout: bool,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -181,7 +183,8 @@ impl Settings {
         let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
         let alternative =
             passwords::apply(&mut file, command.is_some(), &mut ignored).map_err(Invalid::one)?;
-        let requires_proxy_source = file.primacy.require_proxy_source() && file.primacy.witness != Some(true);
+        let is_database = file.primacy.witness != Some(true) && !document["postgresql"]["data_dir"].is_null();
+        let requires_proxy_source = file.primacy.require_proxy_source() && is_database;
         let client_only =
             command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
         let mut unsupported = unsupported::in_document(&document);
@@ -314,6 +317,7 @@ fn build(
         callbacks,
         proxy: ProxySettings::read(&file.proxy),
         requires_proxy_source: false,
+        has_suspend_timeout: file.primacy.suspend_timeout.is_some(),
         log,
         aside,
         methods,

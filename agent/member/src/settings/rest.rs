@@ -174,10 +174,9 @@ impl Rest {
         text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
     }
 
-    /// The `Authorization` header of this agent's failsafe requests, if there is an allowlist but no password.
+    /// The `Authorization` header of this agent's failsafe requests, if there is no password.
     pub fn bearer(&self) -> Option<&'static str> {
-        secret::agent_bearer()
-            .filter(|_| self.client_authorization.is_none() && self.allowlist != Allowlist::default())
+        secret::agent_bearer().filter(|_| self.client_authorization.is_none())
     }
 
     /// Loads the server's certificate, if TLS is enabled. Parsing does not do that, because a user of the
@@ -200,9 +199,12 @@ impl Rest {
 
     /// Whether any client may send requests that change something.
     pub fn is_open(&self) -> bool {
-        let admits_all = self.allowlist == Allowlist::default()
-            || self.allowlist.networks.iter().any(|network| network.prefix_len() == 0);
-        !self.authenticates() && admits_all
+        !self.authenticates() && self.allowlist.networks.iter().any(|network| network.prefix_len() == 0)
+    }
+
+    /// Whether no control is configured. Only the members' hosts may then change something.
+    pub fn admits_only_members(&self) -> bool {
+        !self.authenticates() && self.allowlist == Allowlist::default()
     }
 
     /// Whether a client needs a password or a certificate for requests that change something.

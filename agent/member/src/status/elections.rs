@@ -62,7 +62,10 @@ impl Elections {
     pub fn observe(&self, event: &Event, status: &StatusHandle) {
         let mut seen = self.0.borrow_mut();
         let node = status.node();
-        if matches!(event, Event::AddressLost | Event::StorageFailed | Event::CutOff { .. }) {
+        if matches!(
+            event,
+            Event::AddressLost | Event::StorageFailed | Event::CutOff { .. } | Event::PrimaryUnfit { .. }
+        ) {
             seen.ending = node.as_ref().map(|node| (node.view().epoch(), event.name()));
         }
         seen.remember(event, node.as_deref());
@@ -168,7 +171,7 @@ pub fn in_standby_cluster(notes: &Notes) -> impl Iterator<Item = Epoch> {
 }
 
 /// Why the leader of `epoch` gave up its lease: `requested`, `disk_full`, `postgres_hung`, `postgres_failed`,
-/// `address_lost`, `storage_failed`, `cut_off` or `lease_not_renewed`.
+/// `address_lost`, `storage_failed`, `cut_off`, `primary_unfit` or `lease_not_renewed`.
 pub fn end_reason(notes: &Notes, epoch: Epoch) -> Option<&str> {
     notes.get(&end_key(epoch))?["reason"].as_str()
 }

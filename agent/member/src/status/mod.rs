@@ -13,6 +13,7 @@ pub mod member;
 pub mod progress;
 pub mod restart;
 pub mod routing;
+pub mod software;
 mod topic;
 pub mod upstream;
 pub mod wait_reason;
@@ -109,6 +110,10 @@ topics! {
     progress: Option<ProgressReport>,
     /// Checksum watch: PostgreSQL's statistics, while it runs and reports them.
     checksums: Option<ChecksumStatus>,
+    /// Fitness watch: the state of locales, libraries and indexes.
+    software: software::SoftwareStatus,
+    /// Freshness watch: this standby gets no reads, because it is not known to be recent.
+    is_stale: bool,
     /// Space thread: the free disk space.
     disk: disk::DiskStatus,
     /// Space task: the effect of full disks on PostgreSQL.
@@ -250,7 +255,7 @@ impl Overview {
         let reason = self.node.as_deref().and_then(Node::needs_operator);
         reason
             .map(|reason| STORE.name_in(&reason.to_string()))
-            .or_else(|| self.unique_commits().or(self.unfit_standby()).cloned())
+            .or_else(|| self.unique_commits().or(self.untrusted_standby()).cloned())
     }
 
     /// Set while this member may have commits that the leader lacks: the finding and the operator's choices.
@@ -259,9 +264,14 @@ impl Overview {
     }
 
     /// Why the running standby must not serve clients: its data is not known to be a state that the primary has had.
-    pub fn unfit_standby(&self) -> Option<&String> {
+    pub fn untrusted_standby(&self) -> Option<&String> {
         let node = self.node.as_deref().filter(|node| node.instance().is_running())?;
         if node.is_reverted() { self.start_error.as_ref() } else { self.unique_commits() }
+    }
+
+    /// Whether this standby must get no new sessions, because it is unfit or stale.
+    pub fn refuses_reads(&self) -> bool {
+        self.is_stale || self.node.as_deref().is_some_and(|node| !node.serves_reads())
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.
@@ -286,7 +296,8 @@ impl Overview {
     pub fn local_wait(&self) -> Option<String> {
         let start = || Some(format!("{START_FAILS}{}", self.failed_start()?));
         let remote = || Some(format!("{UPSTREAM_FAILS}{}", self.upstream_problem()?));
-        self.space_wait.clone().or_else(|| self.disk_limit.problem(&self.disk)).or_else(remote).or_else(start)
+        let space = self.space_wait.clone().or_else(|| self.disk_limit.problem(&self.disk));
+        space.or_else(remote).or_else(start).or_else(|| self.software.repair.clone())
     }
 
     /// Why this member gets no data from the upstream of its standby cluster, or cannot clone it.

@@ -189,7 +189,13 @@ mod tests {
             leader_copy: DataDirId(5),
             quorum: Quorum { members, acks },
         };
-        let c = Member { name: "c".into(), copy: DataDirId(u64::from(data)), priority: 0, sync_priority: 1 };
+        let c = Member {
+            name: "c".into(),
+            copy: DataDirId(u64::from(data)),
+            priority: 0,
+            sync_priority: 1,
+            fitness: Default::default(),
+        };
         let records = vec![Record::Lease(lease), Record::Quorum(rule), Record::Member(c)];
         let event = WatchEvent::Changed(Revision(9), records);
         let at = Time(1_000_000_000);

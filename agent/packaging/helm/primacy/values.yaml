@@ -8,7 +8,7 @@ stopAgents: false
 
 # RollingUpdate, StandbysFirst or OnDelete.
 # With StandbysFirst, a Job replaces the pods, and stops none while another is down.
-updateStrategy: RollingUpdate
+updateStrategy: StandbysFirst
 
 # An image from agent/packaging/Containerfile. The chart of a release has that release's image here.
 image:

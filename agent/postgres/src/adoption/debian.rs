@@ -23,6 +23,9 @@ const DATA_ROOT: &str = "/var/lib/postgresql";
 
 const MAIN_CONF: &str = "postgresql.conf";
 
+/// Says whether `postgresql.service` starts the cluster: `auto`, which is also the default, `manual` or `disabled`.
+const START_CONF: &str = "start.conf";
+
 /// The name for a `postgresql.conf` that the member does not read.
 const UNUSED_CONF: &str = "postgresql.conf.unregistered";
 
@@ -72,6 +75,21 @@ impl DebianCluster {
             "the data directory is registered as Debian's cluster {version}/{name}, so `pg_dropcluster {version} {name}` or `apt purge \
              postgresql-{version}` would delete it, whichever version it has"
         )
+    }
+
+    /// Keeps Debian's `postgresql.service` from starting the cluster at boot. Returns the file if it was changed. This blocks.
+    ///
+    /// # Errors
+    /// If the file cannot be read or written.
+    pub fn disable_start(&self) -> Result<Option<PathBuf>, Error> {
+        let path = self.directory.join(START_CONF);
+        let modes = files::read(&path)?.unwrap_or_else(|| "auto".to_owned());
+        if !modes.lines().any(|line| line.split('#').next().unwrap_or_default().trim() == "auto") {
+            return Ok(None);
+        }
+        let text = "# Primacy's agent starts this cluster.\nmanual\n";
+        fs::write(&path, text).map_err(Error::io(format!("write {}", path.display())))?;
+        Ok(Some(path))
     }
 
     /// Checks that this user can [unregister](Self::unregister) the cluster. `base` is the member's base configuration file, unless

@@ -57,6 +57,8 @@ struct Access {
     clients_rejected: bool,
     /// Clients are rejected because a volume is full.
     lacks_space: bool,
+    /// Clients are rejected because the server may answer wrongly.
+    is_unfit: bool,
     /// The replication role may log in to a database.
     admits_synchronization: bool,
     /// The addresses of the other members, once they are known.
@@ -99,6 +101,10 @@ impl Hba {
 
     pub(crate) fn set_lacks_space(&self, lacks_space: bool) {
         self.access.lock().lacks_space = lacks_space;
+    }
+
+    pub(crate) fn set_unfit(&self, is_unfit: bool) {
+        self.access.lock().is_unfit = is_unfit;
     }
 
     pub(crate) fn admit_synchronization(&self, admits: bool) {
@@ -232,14 +238,15 @@ impl Hba {
         let agent =
             format!("local all {user} {method}{GENERATED}\nlocal replication {user} {method}{GENERATED}\n");
         let header = if self.rejects_clients() { CLOSED } else { OPEN };
-        if header == OPEN && !self.lacks_space() {
+        let is_unfit = self.access.lock().is_unfit;
+        if header == OPEN && !self.lacks_space() && !is_unfit {
             return format!("{OPEN}\n{agent}");
         }
         // Admit rewind connections even while clients are rejected, because a member may need a rewind before
         // it can become a synchronous standby.
         let mut members = self.rewind_lines();
         // Slot synchronization logs in to a database. Without it, the copies of logical slots retain WAL.
-        if self.lacks_space() && self.access.lock().admits_synchronization {
+        if (self.lacks_space() || is_unfit) && self.access.lock().admits_synchronization {
             members += &self.replication_lines();
         }
         format!(

@@ -21,12 +21,20 @@ struct State {
     primary: bool,
     /// The requested configuration is not known to be completely in effect.
     deferred: bool,
+    /// An operator may start the server.
+    manual_start: bool,
 }
 
 impl Requested {
     pub(crate) fn new(initial: DesiredConfig) -> Requested {
         let desired = Arc::new(initial);
-        let state = State { accepted: Arc::clone(&desired), desired, primary: false, deferred: false };
+        let state = State {
+            accepted: Arc::clone(&desired),
+            desired,
+            primary: false,
+            deferred: false,
+            manual_start: false,
+        };
         Requested { state: Shared::new(state), change: Arc::default() }
     }
 
@@ -53,6 +61,14 @@ impl Requested {
 
     pub(crate) fn set_primary(&self, primary: bool) {
         self.state.lock().primary = primary;
+    }
+
+    pub(crate) fn permits_manual_start(&self) -> bool {
+        self.state.lock().manual_start
+    }
+
+    pub(crate) fn set_manual_start(&self, is_permitted: bool) {
+        self.state.lock().manual_start = is_permitted;
     }
 
     pub(crate) fn is_deferred(&self) -> bool {

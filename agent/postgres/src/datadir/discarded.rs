@@ -170,7 +170,9 @@ impl Postgres {
         }
         saved.sort();
         let ages = saved.iter().map(|(modified, _)| span(modified.elapsed().unwrap_or_default()));
-        let directories: Vec<_> = ages.map(|age| Directory::new(true, age, age)).collect();
+        // The rewind has reported these transactions as discarded, so their WAL expires.
+        let describe = |age| Directory { is_complete: true, is_redundant: true, age, certain_age: age };
+        let directories: Vec<_> = ages.map(describe).collect();
         for (at, (_, path)) in saved.into_iter().enumerate() {
             let lacks_space = self.disk_space()?.free < needed_bytes;
             if is_expired(&directories[at..], policy.count, span(policy.age), lacks_space) {

@@ -26,7 +26,7 @@ const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest cu
     tablespace_map tablespace_map.old";
 
 /// The entries that the agent creates.
-const AGENTS: [&str; 21] = [
+const AGENTS: [&str; 22] = [
     names::IDENTITY,
     names::GENERATION,
     names::LAST_SEEN,
@@ -36,6 +36,7 @@ const AGENTS: [&str; 21] = [
     names::RECOVERED,
     names::SYNC_CONF,
     names::SOURCES_CONF,
+    names::SERVER_CONF,
     names::MANAGED_SLOTS,
     names::POST_BOOTSTRAP_PENDING,
     names::POST_BOOTSTRAP_RUNNING,

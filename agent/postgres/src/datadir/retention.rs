@@ -30,7 +30,7 @@ use tokio::time::Instant;
 ///
 /// The newest `count` complete directories are always kept. Any other is deleted once it is older than `age`,
 /// or earlier if there is not enough free space for a clone. A directory that is less than an hour old or has
-/// no manifest is never deleted.
+/// no manifest is never deleted, nor is one that may hold transactions that the leader lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetentionPolicy {
     /// The number of complete directories that are kept regardless of age. Zero is treated as one.
@@ -116,13 +116,14 @@ impl Postgres {
     }
 
     /// Deletes the quarantined directories and the saved WAL that the [policy](RetentionPolicy) does not keep, and finishes interrupted
-    /// deletions.
+    /// deletions. `is_redundant` tells whether the leader has all transactions of a directory.
     ///
     /// # Errors
     /// If a directory cannot be read, or cannot be deleted by the deadline. Earlier deletions are not undone.
     pub async fn prune_quarantine(
         &self,
         policy: RetentionPolicy,
+        is_redundant: impl Fn(&QuarantinedDir) -> bool,
         deadline: Instant,
     ) -> Result<PruneReport, Error> {
         let mut report = PruneReport::default();
@@ -137,7 +138,12 @@ impl Postgres {
         let span = |duration: Duration| Span(duration.as_micros().try_into().unwrap_or(u64::MAX));
         let describe = |quarantined: &QuarantinedDir| {
             let (age, certain_age) = quarantined.ages();
-            Directory::new(is_complete(quarantined), span(age), span(certain_age))
+            Directory {
+                is_complete: is_complete(quarantined),
+                is_redundant: is_redundant(quarantined),
+                age: span(age),
+                certain_age: span(certain_age),
+            }
         };
         let directories: Vec<_> = found.dirs.iter().map(describe).collect();
         for (at, quarantined) in found.dirs.into_iter().enumerate() {

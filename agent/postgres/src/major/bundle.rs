@@ -4,7 +4,6 @@ use super::workspace::{Tree, split_relation};
 use crate::datadir::accepted::Origin;
 use crate::datadir::host_files::DIRECTORIES;
 use crate::error::Error;
-use crate::names::REINDEX;
 use crate::util::dirs::entry_names;
 use primacy_os::format;
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ impl Manifest {
 fn is_inside(path: &str, tablespaces: &BTreeSet<String>) -> bool {
     let parts: Vec<_> = path.split('/').collect();
     let is_known = match parts[..] {
-        ["PG_VERSION" | "pg_tblspc" | REINDEX] => true,
+        ["PG_VERSION" | "pg_tblspc"] => true,
         ["pg_tblspc", oid, version, ..] => tablespaces.contains(oid) && version.starts_with("PG_"),
         [first, ..] => first != "pg_tblspc" && DIRECTORIES.split_whitespace().any(|name| name == first),
         [] => false,
@@ -114,7 +113,7 @@ pub(super) fn write(
 /// Describes the directory `new`, into which `pg_upgrade` has linked files of `old`.
 pub(super) fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
     let present = entry_names(new)?;
-    let mut names: Vec<&str> = DIRECTORIES.split_whitespace().chain(["PG_VERSION", REINDEX]).collect();
+    let mut names: Vec<&str> = DIRECTORIES.split_whitespace().chain(["PG_VERSION"]).collect();
     names.retain(|name| present.iter().any(|entry| entry == name));
     let Tree { directories, files } = Tree::read(new, &names)?;
     let linked = linked_relations(old, new, &files)?;

@@ -1,32 +1,25 @@
-//! Finds the indexes that the new version would read in another order, and tracks them until they are
-//! rebuilt.
+//! Finds the collations of which the new version has another version, and marks them in the new catalogs.
 //!
-//! PostgreSQL cannot warn about a predefined collation after an upgrade, because `initdb` has recorded the
-//! new version. The new data directory therefore gets a list of the indexes' files. `pg_upgrade` keeps the
-//! numbers of those, and a rebuilt index has another one, so the list never changes and is right in every
-//! clone and backup.
+//! `initdb` records the new version of each predefined collation, so PostgreSQL would not notice the change. The mark makes the new
+//! primary [verify and rebuild](crate::server::collations) their indexes.
 
 use super::scratch::Scratch;
 use super::survey::Survey;
 use super::used_collations::UsedCollation;
 use super::workspace::{MajorUpgrade, unlimited};
 use crate::error::Error;
-use crate::handle::Postgres;
-use crate::names::REINDEX;
+use crate::server::collations::{Stage, record_stage};
+use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::dirs::remove_all;
-use crate::util::files;
 use crate::util::quoting::literal;
-use primacy_os::format;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use tokio::time::Instant;
 
 /// The C library has one version for all its locales.
 const LIBC_VERSION: &str = "SELECT max(collversion) FROM pg_collation WHERE collprovider = 'c'";
 
 /// A collation of which the new version of PostgreSQL has another version.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChangedCollation {
     /// Its name, or the locale of a database's default collation.
     pub name: String,
@@ -36,30 +29,11 @@ pub struct ChangedCollation {
     pub new_version: String,
     /// The database that uses it.
     pub database: String,
-    /// The indexes in that database that must be rebuilt.
+    /// The indexes in that database that depend on it.
     pub indexes: Vec<String>,
-    database_oid: u32,
-    files: Vec<u32>,
-}
-
-/// The contents of the file [`REINDEX`].
-#[derive(Default, Serialize, Deserialize)]
-struct Reindex {
-    /// The numbers of the indexes' files, by the OID of the database.
-    databases: BTreeMap<String, BTreeSet<u32>>,
-}
-
-impl Reindex {
-    fn read(data_dir: &Path) -> Result<Reindex, Error> {
-        let path = data_dir.join(REINDEX);
-        let Some(text) = files::read(&path)? else { return Ok(Reindex::default()) };
-        format::decode(text.as_bytes()).map_err(|why| {
-            Error::Unfit(format!(
-                "{} is invalid ({why}); run `reindexdb --all`, and delete it",
-                path.display()
-            ))
-        })
-    }
+    /// The size of those that are verified, and possibly rebuilt, before clients are admitted.
+    pub unique_bytes: u64,
+    is_default: bool,
 }
 
 impl MajorUpgrade {
@@ -113,69 +87,33 @@ impl MajorUpgrade {
                     old_version: collation.version.clone(),
                     new_version,
                     database: collation.database.clone(),
-                    indexes: collation.indexes.keys().cloned().collect(),
-                    database_oid: collation.database_oid,
-                    files: collation.indexes.values().copied().collect(),
+                    indexes: collation.indexes.clone(),
+                    unique_bytes: collation.unique_bytes,
+                    is_default: collation.is_default,
                 });
             }
         }
         Ok(changed)
     }
-
-    /// Lists the indexes of the `changed` collations in the data directory `new`, together with those of
-    /// earlier upgrades.
-    pub(super) async fn record_indexes(&self, changed: &[ChangedCollation], new: &Path) -> Result<(), Error> {
-        let mut list = Reindex::read(&self.postgres.setup().data_dir)?;
-        for collation in changed {
-            list.databases.entry(collation.database_oid.to_string()).or_default().extend(&collation.files);
-        }
-        if list.databases.is_empty() {
-            return Ok(());
-        }
-        files::write(new.join(REINDEX), serde_json::json!(format::versioned(&list)).to_string().into_bytes())
-            .await
-    }
 }
 
-impl Postgres {
-    /// The indexes whose collation has changed in a major upgrade, and that have not been rebuilt since, by
-    /// database.
-    ///
-    /// # Errors
-    /// If the list is invalid, or the server does not answer by the deadline.
-    pub async fn indexes_to_rebuild(
-        &self,
-        deadline: Instant,
-    ) -> Result<BTreeMap<String, Vec<String>>, Error> {
-        const DATABASES: &str =
-            "SELECT json_object_agg(oid, datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
-        let list = Reindex::read(&self.setup().data_dir)?;
-        let mut found = BTreeMap::new();
-        if list.databases.is_empty() {
-            return Ok(found);
-        }
-        let names: BTreeMap<String, String> = self.ask(&self.setup().database, DATABASES, deadline).await?;
-        for (oid, files) in &list.databases {
-            let Some(database) = names.get(oid) else { continue };
-            let numbers: Vec<String> = files.iter().map(u32::to_string).collect();
-            // The operator passes these names to `REINDEX`, so the server converts them.
-            let query = format!(
-                "SET client_encoding = UTF8; SELECT to_json(ARRAY(SELECT oid::regclass::text FROM pg_class \
-                 WHERE relkind = 'i' AND relfilenode = ANY ('{{{}}}') ORDER BY 1))",
-                numbers.join(",")
-            );
-            let indexes: Vec<String> = self.ask(database, &query, deadline).await?;
-            if !indexes.is_empty() {
-                found.insert(database.clone(), indexes);
-            }
-        }
-        Ok(found)
+/// Marks the `changed` collations in the upgraded directory.
+pub(super) async fn mark(changed: &[ChangedCollation], new: &Scratch) -> Result<(), Error> {
+    if changed.is_empty() {
+        return Ok(());
     }
+    new.start().await?;
+    let marked = mark_in_databases(changed, new).await;
+    new.stop().await?;
+    marked
 }
 
-#[test]
-fn reads_the_released_list() {
-    let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/v1-0.4.0/data");
-    let list = Reindex::read(&data_dir).expect("a list");
-    assert_eq!(list.databases, BTreeMap::from([("5".to_owned(), BTreeSet::from([16391]))]));
+async fn mark_in_databases(changed: &[ChangedCollation], new: &Scratch) -> Result<(), Error> {
+    for collation in changed {
+        let condition = format!("NOT {} AND collname = {}", collation.is_default, literal(&collation.name));
+        let script = record_stage(&condition, collation.is_default, Stage::Rebuilding);
+        let config = session_config(&new.settings, &collation.database, Libraries::Skip);
+        Sessions::value_in(&config, "mark a changed collation", &script, Repeat::Never, unlimited()).await?;
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Runs `pg_upgrade` on a copy of the stopped primary's catalogs.
 
 use super::bundle;
+use super::collations::{self, ChangedCollation};
 use super::scratch::Scratch;
 use super::survey::Survey;
 use super::verify;
@@ -35,11 +36,9 @@ impl MajorUpgrade {
         self.reset().await?;
         let changed = self.changed_collations(survey).await?;
         let path = self.dir().join(SURVEY);
-        let text = serde_json::json!(survey).to_string();
+        let text = serde_json::json!((survey, changed)).to_string();
         blocking(move |_| files::replace(&path, text.as_bytes())).await?;
-        let scratch = self.new_scratch(survey);
-        scratch.create(survey).await?;
-        self.record_indexes(&changed, scratch.dir()).await
+        self.new_scratch(survey).create(survey).await
     }
 
     /// Writes the bundle for the stopped primary, whose WAL has this `end`. The new version continues on
@@ -51,7 +50,7 @@ impl MajorUpgrade {
     /// [`prepare`](Self::prepare).
     pub async fn convert(&self, end: Position, timeline: u32) -> Result<bool, Error> {
         let live = self.postgres.setup();
-        let survey = self.take_survey().await?;
+        let (survey, changed) = self.take_survey().await?;
         let control = live.control(unlimited()).await?;
         let old = self.old_scratch(&survey)?;
         let new = self.new_scratch(&survey);
@@ -68,6 +67,7 @@ impl MajorUpgrade {
         }
         old.configure(&survey).await?;
         let has_updates = new.upgrade_from(&old).await?;
+        collations::mark(&changed, &new).await?;
         self.begin_timeline(&new, end, timeline).await?;
         let bundle = self.bundle();
         blocking(move |go_on| {
@@ -81,7 +81,7 @@ impl MajorUpgrade {
 
     /// Reads and deletes the survey that [`prepare`](Self::prepare) has saved, so that an interrupted
     /// conversion is not continued.
-    async fn take_survey(&self) -> Result<Survey, Error> {
+    async fn take_survey(&self) -> Result<(Survey, Vec<ChangedCollation>), Error> {
         let path = self.dir().join(SURVEY);
         blocking(move |_| {
             let saved = files::read_bytes(&path)?;

@@ -1,22 +1,17 @@
 //! Asks the running server for everything that an upgrade depends on.
 
-use super::used_collations::{COLLATIONS, UsedCollation};
+use super::used_collations::{self, UsedCollation};
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::settings::DesiredConfig;
-use crate::sql::Sessions;
-use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::child_process::ProgramOutput;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use tokio::time::Instant;
-
-const WHAT: &str = "examine the databases";
 
 /// The parameters whose configured values matter, because a change that waits for a restart takes effect with
 /// the upgrade.
@@ -332,18 +327,6 @@ fn libraries(setting: &str) -> impl Iterator<Item = String> {
 }
 
 impl Postgres {
-    /// Runs a query that returns JSON in a session of its own.
-    pub(super) async fn ask<T: DeserializeOwned>(
-        &self,
-        database: &str,
-        query: &str,
-        deadline: Instant,
-    ) -> Result<T, Error> {
-        let config = session_config(&self.setup(), database, Libraries::Skip);
-        let json = Sessions::value_in(&config, WHAT, query, Repeat::Harmless, deadline).await?;
-        serde_json::from_str(&json).map_err(|why| Error::io(WHAT)(why.into()))
-    }
-
     async fn survey_databases(&self, deadline: Instant) -> Result<Survey, Error> {
         let mut survey: Survey = self.ask(&self.setup().database, CLUSTER, deadline).await?;
         for (database, accepts_connections) in survey.databases.clone() {
@@ -360,7 +343,8 @@ impl Postgres {
                 )));
             }
             let found: Survey = self.ask(&database, DATABASE, deadline).await?;
-            let collations: Vec<UsedCollation> = self.ask(&database, COLLATIONS, deadline).await?;
+            let collations: Vec<UsedCollation> =
+                self.ask(&database, &used_collations::query(), deadline).await?;
             survey.collations.extend(collations);
             survey.required.extend(found.required);
             survey.owned.extend(found.owned);

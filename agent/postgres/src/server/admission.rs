@@ -12,6 +12,23 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 impl Postgres {
+    /// Rejects new clients because the server may answer wrongly, or ends that. It also applies to the next start as a primary.
+    ///
+    /// # Errors
+    /// If the file cannot be written, or a running server cannot be signaled.
+    pub async fn hold_clients(&self, holds: bool) -> Result<(), Error> {
+        self.hba.set_unfit(holds);
+        self.refresh_hba().await.map(drop)
+    }
+
+    /// Ends the sessions that [`Postgres::hold_clients`] does not reach.
+    ///
+    /// # Errors
+    /// If the server cannot be signaled.
+    pub async fn end_held_sessions(&self, deadline: Instant) -> Result<(), Error> {
+        self.terminate_clients(true, deadline).await
+    }
+
     /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them. That includes the superuser's over TCP,
     /// whose commits could otherwise precede the WAL position of a logical consumer. `spares_rewinds` keeps those if the superuser is
     /// also the rewind role.

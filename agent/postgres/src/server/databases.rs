@@ -1,12 +1,15 @@
 //! Records the databases that the agent can fall back to, and disconnects when its sessions would block a user's
 //! command.
 
+use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::KNOWN_DATABASES;
 use crate::process::Postmaster;
 use crate::settings::Settings;
 use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::files;
+use serde::de::DeserializeOwned;
 use std::fs;
 use tokio::time::Instant;
 
@@ -23,6 +26,19 @@ SELECT (SELECT json_agg(datname) FROM (SELECT datname FROM pg_database
                           WHERE datname = current_database() AND granted AND mode IN ('ShareLock', 'AccessExclusiveLock')) END";
 
 impl Postgres {
+    /// Runs a query that returns JSON in a new session.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        database: &str,
+        query: &str,
+        deadline: Instant,
+    ) -> Result<T, Error> {
+        const WHAT: &str = "examine the databases";
+        let config = session_config(&self.setup(), database, Libraries::Skip);
+        let json = Sessions::value_in(&config, WHAT, query, Repeat::Harmless, deadline).await?;
+        serde_json::from_str(&json).map_err(|why| Error::io(WHAT)(why.into()))
+    }
+
     /// Whether [`Postgres::check_sessions`] could find anything. It cannot if the last probe shows that no transaction has
     /// ended since the previous check, and that no command on a database is running.
     pub fn has_session_checks_due(&self, login: bool) -> bool {

@@ -5,6 +5,7 @@ mod backup_points;
 pub(crate) mod buffers;
 pub(crate) mod checkpoint;
 pub(crate) mod checksums;
+pub(crate) mod collations;
 pub(crate) mod commit_library;
 pub(crate) mod config;
 pub(crate) mod databases;

@@ -1,5 +1,6 @@
 //! Checks that this host has the locales, extensions and libraries that the databases use. Replication needs none of them.
 
+use super::collations::Collation;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::Sessions;
@@ -16,12 +17,12 @@ SELECT coalesce(json_agg(json_build_array(datname, locale) ORDER BY place, datna
   FROM (SELECT datname, locale, row_number() OVER (PARTITION BY locale ORDER BY oid DESC) AS place
           FROM pg_database, to_jsonb(pg_database) AS fields,
                concat_ws(' / ', fields ->> 'datlocale', fields ->> 'daticulocale', datcollate, nullif(datctype, datcollate)) AS locale
-         WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2) AS ranked";
+         WHERE datallowconn AND (NOT datistemplate OR {templates}) AND datconnlimit <> -2) AS ranked";
 
-/// Returns the problems and the versions of one database. PostgreSQL 14 has no version for the default collation, so that of the
-/// collation with the same locale is used.
+/// Returns the [`Findings`] of one database. PostgreSQL 14 has no version for the default collation, so that of the collation with
+/// the same locale is used.
 const EXAMINE: &str = r"
-DO $$ DECLARE item record; actual text; problems text[] := '{}'; versions jsonb := '{}'; BEGIN
+DO $$ DECLARE item record; actual text; notes text[] := '{}'; missing text[] := '{}'; changed jsonb := '[]'; versions jsonb := '{}'; BEGIN
   FOR item IN
     SELECT oid, collname::text AS name, collversion AS recorded FROM pg_collation
      WHERE collprovider <> 'd' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND objid > 0)
@@ -36,26 +37,26 @@ DO $$ DECLARE item record; actual text; problems text[] := '{}'; versions jsonb 
       ELSIF to_regproc('pg_database_collation_actual_version') IS NOT NULL THEN
         SELECT pg_database_collation_actual_version(oid) INTO actual FROM pg_database WHERE datname = current_database();
       ELSE
-        SELECT pg_collation_actual_version(oid) INTO actual FROM pg_collation
+        SELECT pg_collation_actual_version(oid), collversion INTO actual, item.recorded FROM pg_collation
          WHERE collprovider = 'c' AND collname = split_part(item.name, '.', 1);
       END IF;
       IF actual <> item.recorded THEN
-        problems := problems || format('the collation %s has version %s, but the data was sorted with %s', item.name, actual, item.recorded);
+        changed := changed || jsonb_build_object('id', coalesce(item.oid::bigint, 100), 'name', item.name, 'actual', actual, 'recorded', item.recorded);
       ELSIF actual IS NOT NULL THEN
         versions := versions || jsonb_build_object('collation ' || item.name, actual);
       END IF;
     EXCEPTION WHEN invalid_parameter_value OR feature_not_supported OR internal_error THEN
-      problems := problems || format('the locale of the collation %s is missing or unusable', item.name);
+      missing := missing || format('the locale of the collation %s is missing or unusable', item.name);
     END;
   END LOOP;
-  FOR item IN SELECT extname, name, default_version FROM pg_extension LEFT JOIN pg_available_extensions() ON name = extname LOOP
+  FOR item IN SELECT extname, name, default_version FROM pg_extension LEFT JOIN pg_available_extensions() ON name = extname WHERE {extensions} LOOP
     IF item.name IS NULL THEN
-      problems := problems || format('the extension %s is not installed', item.extname);
+      notes := notes || format('the extension %s is not installed', item.extname);
     ELSIF item.default_version IS NOT NULL THEN
       versions := versions || jsonb_build_object('extension ' || item.extname, item.default_version);
     END IF;
   END LOOP;
-  problems := problems || ARRAY(
+  missing := missing || ARRAY(
     SELECT format('the library %s is missing', probin)
       FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS used
      WHERE NOT EXISTS (
@@ -63,7 +64,7 @@ DO $$ DECLARE item record; actual text; problems text[] := '{}'; versions jsonb 
                    unnest(ARRAY[probin] || ARRAY(SELECT directory || '/' || replace(probin, '$libdir/', '')
                             FROM string_to_table(current_setting('dynamic_library_path'), ':') AS directory)) AS path
         WHERE CASE WHEN name = 'PKGLIBDIR' THEN NOT (pg_stat_file(replace(path, '$libdir', setting) || suffix, true)).isdir END));
-  PERFORM set_config('primacy.software', json_build_array(problems, versions)::text, false);
+  PERFORM set_config('primacy.software', json_build_object('notes', notes, 'missing', missing, 'changed', changed, 'versions', versions)::text, false);
 END $$;
 SELECT current_setting('primacy.software')";
 
@@ -76,9 +77,32 @@ pub struct SoftwareReport {
     pub versions: BTreeMap<String, String>,
     /// The databases that could not be examined.
     pub unchecked: Vec<String>,
-    /// By database, the indexes that have not been rebuilt since a major upgrade has changed their collation.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub indexes_to_rebuild: BTreeMap<String, Vec<String>>,
+}
+
+/// What an examination has found in one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Findings {
+    /// The locales and libraries whose absence fails queries.
+    pub missing: Vec<String>,
+    /// The collations of which this host has another version.
+    pub changed: Vec<Collation>,
+    /// The problems that change no query's result.
+    notes: Vec<String>,
+    versions: BTreeMap<String, String>,
+}
+
+/// The [`Findings`] of each database; `None` if it could not be examined.
+pub type Examination = BTreeMap<String, Option<Findings>>;
+
+/// What an examination covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// What clients depend on.
+    Queries,
+    /// Also the extensions, whose files take longer to read.
+    Extensions,
+    /// Also the templates. A session in one delays `CREATE DATABASE`.
+    Templates,
 }
 
 impl Postgres {
@@ -86,41 +110,61 @@ impl Postgres {
     ///
     /// # Errors
     /// If the databases cannot be listed.
-    pub async fn check_software(&self, deadline: Instant) -> Result<SoftwareReport, Error> {
-        let databases: Vec<(String, String)> = parse(&self.sql.value(WHAT, DATABASES, deadline).await?)?;
-        let indexes_to_rebuild = self.indexes_to_rebuild(deadline).await?;
-        let mut report = SoftwareReport { indexes_to_rebuild, ..SoftwareReport::default() };
+    pub async fn examine_software(&self, scope: Scope, deadline: Instant) -> Result<Examination, Error> {
+        let query = DATABASES.replace("{templates}", &(scope == Scope::Templates).to_string());
+        let databases: Vec<(String, String)> = parse(&self.sql.value(WHAT, &query, deadline).await?)?;
+        let script = EXAMINE.replace("{extensions}", &(scope == Scope::Extensions).to_string());
+        let mut examination = Examination::new();
         for (database, locale) in databases {
-            let (problems, versions) = match self.examine_software(&database, deadline).await {
-                Ok(found) => found,
+            let findings = match self.examine_database(&database, &script, deadline).await {
+                Ok(findings) => Some(findings),
                 // The connection fails with `database locale is incompatible with operating system`, in the server's language.
                 Err(Error::Sql { why, state, .. })
                     if why.contains("locale") || state.as_deref() == Some("XX000") =>
                 {
-                    (vec![format!("the locale {locale} is missing or unusable")], BTreeMap::new())
+                    let missing = vec![format!("the locale {locale} is missing or unusable")];
+                    Some(Findings { missing, ..Findings::default() })
                 }
                 Err(error) => {
                     tracing::debug!(%error, database, "could not examine a database");
-                    report.unchecked.push(database);
-                    continue;
+                    None
                 }
             };
+            examination.insert(database, findings);
+        }
+        Ok(examination)
+    }
+
+    /// The report for `primacy doctor`.
+    ///
+    /// # Errors
+    /// If the databases cannot be listed.
+    pub async fn check_software(&self, deadline: Instant) -> Result<SoftwareReport, Error> {
+        let mut report = SoftwareReport::default();
+        for (database, findings) in self.examine_software(Scope::Extensions, deadline).await? {
+            let Some(Findings { missing, changed, notes, versions }) = findings else {
+                report.unchecked.push(database);
+                continue;
+            };
             report.versions.extend(versions);
-            problems.into_iter().for_each(|it| report.problems.entry(it).or_default().push(database.clone()));
+            for problem in changed.iter().map(Collation::describe).chain(missing).chain(notes) {
+                report.problems.entry(problem).or_default().push(database.clone());
+            }
         }
         Ok(report)
     }
 
-    async fn examine_software(
+    async fn examine_database(
         &self,
         database: &str,
+        script: &str,
         deadline: Instant,
-    ) -> Result<(Vec<String>, BTreeMap<String, String>), Error> {
+    ) -> Result<Findings, Error> {
         if Instant::now() >= deadline {
             return Err(Error::TimedOut(WHAT));
         }
         let config = session_config(&self.setup(), database, Libraries::Skip);
-        parse(&Sessions::value_in(&config, WHAT, EXAMINE, Repeat::Harmless, deadline).await?)
+        parse(&Sessions::value_in(&config, WHAT, script, Repeat::Harmless, deadline).await?)
     }
 }
 

@@ -55,6 +55,7 @@ impl Postgres {
             files::write(self.setup().data_dir.join(SPOOL_PENDING), Vec::new()).await?;
         }
         self.hba.set_rejects_clients(false);
+        self.hba.set_unfit(false);
         self.requested.set_primary(false);
         self.write_config().await?;
         refuse_minimal_wal(&self.setup(), deadline).await?;
@@ -99,6 +100,7 @@ impl Postgres {
         let mut tracker = self.track("start PostgreSQL");
         tracker.set_stall_timeout(self.setup().stall.max(*self.start_timeout.lock()));
         let mut argv = self.setup().argv();
+        argv.push(self.setup().server_conf_option());
         if !primary {
             argv.extend(self.setup().raised_limits(&control.limits, deadline).await?);
         }

@@ -38,6 +38,8 @@ pub(crate) enum Repeat {
     /// Harmless, and so frequent that each session keeps its plan. The script must be a single query.
     Frequent,
     Never,
+    /// Never, and it may wait for locks until the deadline. The script is in UTF-8.
+    Patient,
 }
 
 /// The socket and the login of a session.
@@ -134,6 +136,11 @@ impl Session {
         let result = match repeat {
             Repeat::Harmless => self.client.simple_query(&format!("{reset}; {script}")).await,
             Repeat::Frequent => self.run_prepared(&reset, script).await,
+            Repeat::Patient => {
+                let settings = format!("{reset}; SET lock_timeout = 0; SET client_encoding = UTF8");
+                self.client.batch_execute(&settings).await.ok()?;
+                return Some(first_row(self.client.simple_query(script).await));
+            }
             Repeat::Never => {
                 self.client.batch_execute(&reset).await.ok()?;
                 return Some(first_row(self.client.simple_query(script).await));

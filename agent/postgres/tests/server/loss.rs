@@ -161,7 +161,7 @@ fn saved_wal_spans_segments_and_expires() {
             earlier("1-B.wal", 20);
             earlier("1-C.wal", 10);
             earlier("partial", 0);
-            let pruned = a.postgres.prune_quarantine(Default::default(), soon()).await.unwrap();
+            let pruned = a.postgres.prune_quarantine(Default::default(), |_| true, soon()).await.unwrap();
             assert_eq!(pruned.removed, [expired]);
             assert_eq!(fs::read_dir(saved.path.parent().unwrap()).unwrap().count(), 3);
         });

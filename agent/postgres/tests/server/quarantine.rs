@@ -79,7 +79,7 @@ impl TempDir {
     }
 
     async fn prune(&self, keep: RetentionPolicy) -> primacy_postgres::PruneReport {
-        self.postgres.prune_quarantine(keep, soon()).await.unwrap()
+        self.postgres.prune_quarantine(keep, |_| true, soon()).await.unwrap()
     }
 }
 
@@ -240,7 +240,7 @@ async fn deletion_resumes_from_any_step() {
         }
     }
     // A deadline in the past only postpones the deletion.
-    let late = dir.postgres.prune_quarantine(RetentionPolicy::default(), Instant::now()).await;
+    let late = dir.postgres.prune_quarantine(RetentionPolicy::default(), |_| true, Instant::now()).await;
     assert!(late.unwrap_err().to_string().contains("timed out"));
     let pruned = dir.prune(RetentionPolicy::default()).await;
     assert_eq!(pruned.removed.len(), 3);

@@ -49,7 +49,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     }
     let changes = if current.is_null() { wanted.clone() } else { json!(given) };
     let changes = Section::from_iter([("primacy".to_owned(), json!({"backup": changes}))]);
-    crate::cli::dynamic::store(&super::cluster(&args.config), &settings, changes).await?;
+    crate::cli::config_patch::store(&super::cluster(&args.config), &settings, changes).await?;
     let finish = async {
         let store = store_client(&settings)?;
         let number = request(&store, false).await?;

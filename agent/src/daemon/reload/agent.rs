@@ -2,6 +2,7 @@
 
 use super::job::{Changes, Job, Loaded, Trigger, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
+use crate::daemon::startup::limit_suspension;
 use primacy_core::Config;
 use primacy_member::host::tasks::blocking;
 use primacy_member::log;
@@ -174,6 +175,7 @@ impl AgentReloader {
         if *self.status.watchdog_failed.get() {
             settings.core.priority = 0;
         }
+        limit_suspension(&mut settings);
         let rest = settings.rest.clone();
         let previous = running.rest.clone();
         let RestFiles { server, credentials } = blocking(move || RestFiles::load(&rest, &previous)).await?;

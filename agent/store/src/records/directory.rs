@@ -9,6 +9,7 @@ use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
 use crate::backend::Entry;
 use crate::paths::{Meaning, Paths};
+use primacy_core::Fitness;
 use primacy_core::policy::clone_source;
 use primacy_core::policy::sites::{CrossSite, Sites};
 use primacy_core::policy::topology::{Report, Topology};
@@ -236,8 +237,11 @@ impl Contents {
         };
         let sites = Sites::new(CrossSite::Any, self.members.iter().filter_map(site).collect());
         let leader = self.leader_name().unwrap_or_default();
+        let is_damaged = self.members.get(leader).is_some_and(|key| key.fitness() == Fitness::CorruptPages);
+        let instead = || clone_source::choose_instead_of_leader(me.as_str(), epoch, &standbys);
         let name = choose(upstream.copied().as_slice())
-            .or_else(|| clone_source::choose_by_site(me.as_str(), epoch, &standbys, &sites, leader))?;
+            .or_else(|| clone_source::choose_by_site(me.as_str(), epoch, &standbys, &sites, leader))
+            .or_else(|| if is_damaged { instead() } else { None })?;
         Some((name.to_owned(), self.members.get(name)?.upstream()?))
     }
 

@@ -4,10 +4,10 @@
 //! Keys come from agents of other releases and from Patroni, so each field is parsed by itself, and a reader
 //! is told whether it is absent or unreadable.
 
-use primacy_core::Name;
 use primacy_core::policy::clone_source::Standby;
 use primacy_core::policy::disk_space::Level;
 use primacy_core::policy::topology::Report;
+use primacy_core::{Fitness, Name};
 use primacy_member::settings::{Address, Endpoint, Section, tags};
 use primacy_member::status::routing::MemberUrls;
 use primacy_postgres::Upstream;
@@ -100,6 +100,7 @@ impl Member {
         Some(Standby {
             name,
             offers_clone: self.tags().offer_clone(),
+            fitness: self.fitness(),
             streaming: self.is_streaming(),
             timeline: self.get(field::TIMELINE).known()?,
             received: self.get(field::XLOG_LOCATION).known()?,
@@ -192,6 +193,11 @@ impl Member {
         self.get(field::REPLICATION_STATE).known().is_some_and(|state| state == "streaming")
     }
 
+    /// Whether the member's server answers correctly.
+    pub fn fitness(&self) -> Fitness {
+        self.get(field::FITNESS).known().unwrap_or_default()
+    }
+
     /// The level of the member's free space. An unreadable one counts as tight.
     pub fn disk_level(&self) -> Level {
         primacy_member::status::disk::published_level(self.more.get(field::DISK.name))
@@ -228,7 +234,7 @@ pub mod field {
     use super::{Field, POSTGRES_MAJOR_FIELD, Tags};
     use primacy_core::policy::disk_space::Level;
     use primacy_core::policy::slots::logical::SlotHealth;
-    use primacy_core::{Epoch, Lsn};
+    use primacy_core::{Epoch, Fitness, Lsn};
     use primacy_member::host::secret::BEARER_DIGEST_FIELD;
     use primacy_member::settings::Section;
     use primacy_member::status::SOURCE_ADDRESSES_FIELD;
@@ -283,6 +289,14 @@ pub mod field {
     pub const DISK: Field<Level> = Field::new(LEVEL_FIELD);
     /// `weak` while fencing is degraded.
     pub const GUARD: Field<String> = Field::new("guard");
+    /// Absent while the member is fit.
+    pub const FITNESS: Field<Fitness> = Field::new("unfit");
+    /// The standby gets no reads, because it is not known to be recent.
+    pub const STALE: Field<bool> = Field::new("stale");
+    /// The mismatches of locales and libraries with which a leader last served clients. Absent until the member knows them.
+    pub const ACCEPTED_MISMATCHES: Field<BTreeSet<String>> = Field::new("accepted_mismatches");
+    /// For a standby with other collation versions: an estimate of the seconds for which it would keep clients out as the primary.
+    pub const REBUILD_SECONDS: Field<u64> = Field::new("rebuild_seconds");
     /// A parameter needs a restart.
     pub const PENDING_RESTART: Field<bool> = Field::new("pending_restart");
     /// Those parameters, with their old and new values. Also absent while the agent does not know them.

@@ -152,7 +152,6 @@ impl Finding<'_> {
     fn risk(&self, end: Lsn) -> Risk {
         let severity = match self {
             Finding::Complete => Severity::Lossless,
-            Finding::Crashed => Severity::Event,
             Finding::MemberAhead { .. } => Severity::Refused,
             Finding::OtherSystem(_)
             | Finding::StillWritable { .. }
@@ -161,6 +160,7 @@ impl Finding<'_> {
             | Finding::Unreached
             | Finding::StoppedUnseen
             | Finding::StoppedCleanly
+            | Finding::Crashed
             | Finding::NoShutdown
             | Finding::LaterTimeline(_) => Severity::Loss,
         };
@@ -211,7 +211,7 @@ impl Finding<'_> {
                  commits would be lost. Start it, and run `primacy demote-cluster` there first"
             ),
             Finding::Crashed => format!(
-                "warning: all servers in standby_cluster.host are stopped, and any commit after {end} is \
+                "All servers in standby_cluster.host are stopped, and any commit after {end} would be \
                  lost. If the other site has further members, make sure that they are stopped too"
             ),
             Finding::NoShutdown => format!(

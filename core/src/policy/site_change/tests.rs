@@ -35,7 +35,7 @@ fn promotion_needs_an_upstream_that_has_stopped_writing() {
     let foreign = Server::Standby(Data { system: SystemId(2), ..wal(1, 90) });
     for (servers, has_shutdown, severity) in [
         (vec![Server::Standby(wal(1, 90)), Server::Unreached], true, Severity::Lossless),
-        (vec![Server::Stopped, Server::Stopped], false, Severity::Event),
+        (vec![Server::Stopped, Server::Stopped], false, Severity::Loss),
         (vec![Server::Stopped, Server::Stopped], true, Severity::Loss),
         (vec![], true, Severity::Lossless),
         (vec![], false, Severity::Loss),

@@ -240,6 +240,7 @@ impl Restarts {
                 copy: DataDirId(1),
                 priority: 1,
                 sync_priority: confirms_commits.into(),
+                fitness: Default::default(),
             };
             view.put(Record::Member(member), Revision(1));
             Restarting {

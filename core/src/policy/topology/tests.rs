@@ -86,7 +86,13 @@ fn view(nofailover: &str, listed: &[&str], acks: usize) -> View {
     let mut view = View::default();
     for name in ["b", "c", "d", "e"] {
         let priority = u32::from(name != nofailover);
-        let member = Member { name: name.into(), copy: DataDirId(0), priority, sync_priority: 1 };
+        let member = Member {
+            name: name.into(),
+            copy: DataDirId(0),
+            priority,
+            sync_priority: 1,
+            fitness: Default::default(),
+        };
         view.put(Record::Member(member), Revision(1));
     }
     let quorum =
@@ -214,7 +220,13 @@ fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
     let route = |strict, d_streams, epoch| {
         let mut view = View::default();
         for name in ["b", "c", "d"] {
-            let member = Member { name: name.into(), copy: DataDirId(1), priority: 1, sync_priority: 1 };
+            let member = Member {
+                name: name.into(),
+                copy: DataDirId(1),
+                priority: 1,
+                sync_priority: 1,
+                fitness: Default::default(),
+            };
             view.put(Record::Member(member), Revision(1));
         }
         let leader_copy = DataDirId(1);

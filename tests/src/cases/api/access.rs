@@ -100,9 +100,9 @@ pub(super) fn exposure(cluster: &Cluster) -> Result<()> {
     };
     ensure!(findings()? == [false; 2]);
     a.sh("cp tls/ca.crt clients.crt")?;
-    a.configure(json!({"restapi": {"mask_config": null}, "postgresql": {"parameters": {"ssl_ca_file": a.home().join("clients.crt")}}}));
+    a.configure(json!({"restapi": {"mask_config": false}, "postgresql": {"parameters": {"ssl_ca_file": a.home().join("clients.crt")}}}));
     a.cli(&["reload"])?.checked()?;
-    ensure!(request(&a, "/config", &[])?.1.contains("CANARY"), "an existing cluster keeps its responses");
+    ensure!(request(&a, "/config", &[])?.1.contains("CANARY"), "mask_config: false has no effect");
     ensure!(findings()? == [true; 2], "{}", a.cli(&["doctor"])?.text);
     a.wait_log("looks like a secret")
 }
@@ -128,7 +128,7 @@ pub(super) fn defaults(cluster: &Cluster) -> Result<()> {
     }
     b.configure(json!({"proxy": {"source_address": "127.0.0.9"}}));
     validate()?.checked()?;
-    b.configure(json!({"proxy": {"source_address": null}, "primacy": {"require_proxy_source": null}}));
+    b.configure(json!({"proxy": {"source_address": null}, "primacy": {"require_proxy_source": false}}));
     b.cli(&["reload", "h2"])?.checked()?;
     b.wait_log("Set proxy.source_address")
 }

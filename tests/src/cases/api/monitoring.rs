@@ -40,7 +40,7 @@ fn prometheus(cluster: &Cluster) -> Result<()> {
     second.configure(json!({ "site": "west" }));
     let on_first = |port: u16| format!("{}:{port}", first.host.address());
     let ports = json!({ "read_write": on_first(5000), "read_only": on_first(5001), "http": on_first(PROXY_HTTP_PORT) });
-    first.configure(json!({ "proxy": ports }));
+    first.configure(json!({ "proxy": ports, "primacy": { "require_proxy_source": false } }));
     cluster.start::<2>()?;
 
     let job = |name, targets| json!({ "job_name": name, "static_configs": [{ "targets": targets }] });

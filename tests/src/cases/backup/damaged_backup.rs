@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 
 use super::fixture::{self, Copy, Repository, now, types};
+use crate::cases::failover::right_answers::damage_page;
 use crate::cases::harness::{Cluster, Node};
 use crate::cluster::deployment::refused;
 
@@ -74,6 +75,22 @@ pub(super) fn fall_back(cluster: &Cluster) -> Result<()> {
     new.wait_log(&format!("the earlier backup {intact} is restored"))?;
     new.wait_log("blocked by synchronous_mode_strict")?;
     new.sql(SUM).and_then(|sum| (sum == "15").then_some(()).with_context(|| format!("the sum is {sum}")))
+}
+
+/// The primary's disk damages a page between two backups.
+pub(super) fn page_errors(cluster: &Cluster) -> Result<()> {
+    let (_, [a]) = fixture::start(cluster)?;
+    Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
+    a.sql("CREATE TABLE orders (id int); CREATE TABLE t AS SELECT generate_series(1, 1000)")?;
+    let intact = back_up(&a, 1, &["--full"])?;
+    damage_page(&a)?;
+    a.sql("INSERT INTO orders VALUES (2)")?;
+    a.cli(&["backup", "run", "--full"])?;
+    let listing = fixture::list(&a)?;
+    let newest = listing["backups"].as_array().and_then(|all| all.last()?["label"].as_str());
+    let damaged = newest.filter(|label| *label != intact).context("there is no newer backup")?;
+    check(&a, &["latest"], &intact, "3")?;
+    check(&a, &["latest", "--backup", damaged], damaged, "3")
 }
 
 pub(crate) fn after_end(cluster: &Cluster) -> Result<()> {

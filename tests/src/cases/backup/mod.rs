@@ -43,6 +43,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
     Case::full("backup-damaged-wal", |cluster| run(cluster, damaged_wal::recoveries)),
     Case::full("backup-damaged-backup", |cluster| run(cluster, damaged_backup::fall_back)),
+    Case::full("backup-page-errors", |cluster| run(cluster, damaged_backup::page_errors)),
     Case::full("backup-ended", |cluster| run(cluster, damaged_backup::after_end)),
     Case::full("backup-other-writer", |cluster| run(cluster, other_writer::two_histories)),
     Case::full("backup-hanging-switchover", |cluster| run(cluster, hanging::switchover)),

@@ -8,6 +8,7 @@ pub(super) mod failover_losses;
 pub(super) mod failover_settings;
 pub(super) mod handover;
 pub(super) mod health;
+pub(super) mod right_answers;
 pub(super) mod safe_defaults;
 pub(super) mod sites;
 pub(super) mod sql;

@@ -149,7 +149,7 @@ fn promote_site(upstream: &Node, site: &Node) -> Result<()> {
     upstream.crash()?;
     // The agent that promotes the cluster has never seen it as a standby cluster.
     site.stop()?;
-    site.cli(&["edit-config", "--force", "-s", "standby_cluster=null"])?.checked()?;
+    site.cli(&["edit-config", "--accept-loss", "-s", "standby_cluster=null"])?.checked()?;
     site.start()?;
     site.wait_ok("/primary")
 }

@@ -82,6 +82,7 @@ fn standalone_proxy(cluster: &Cluster) -> Result<()> {
 
 fn embedded_proxy(cluster: &Cluster) -> Result<()> {
     const SOURCE: &str = "127.0.0.9";
+    cluster.configure(json!({ "primacy": { "require_proxy_source": false } }));
     let [member, _] = cluster.start()?;
     let address = member.host.address();
     reload(&member, json!({ "proxy": { "read_write": format!("{address}:8008") } }))?;

@@ -13,6 +13,7 @@ const REASONS = new Map([
   ["address_lost", (from) => `${from} could not be reached at its address.`],
   ["storage_failed", (from) => `A volume of ${from} was read-only or returned errors.`],
   ["cut_off", (from) => `${from} could not reach the store.`],
+  ["primary_unfit", (from) => `${from} would have answered wrongly.`],
   ["lease_not_renewed", (from) => `${from} could not renew its lease.`],
 ]);
 

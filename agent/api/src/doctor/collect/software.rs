@@ -5,11 +5,13 @@ use crate::doctor::facts::Fact;
 use crate::doctor::software::{databases, problems};
 use futures_util::future::join_all;
 use hyper::Method;
+use primacy_core::Fitness;
 use primacy_core::store::Target;
 use primacy_member::http::{self, Connection};
 use primacy_member::settings::Rest;
 use primacy_postgres::SoftwareReport;
 use primacy_store::records::directory::{self, Contents};
+use primacy_store::records::member_key::field;
 use primacy_store::records::sites;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,6 +55,7 @@ pub async fn switchover_warnings(contents: &Contents, rest: &Rest, leader: &str,
     let primary = reports.remove(leader).and_then(Result::ok);
     let mut warnings = Vec::new();
     for (name, report) in reports {
+        warnings.extend(contents.members.get(&name).and_then(|key| fitness_warning(&name, key)));
         let found = report.iter().flat_map(|report| problems(report, primary.as_ref()));
         warnings.extend(found.map(|problem| format!("on {name}, {problem}")));
         let gap = report.map_or_else(Some, |it| (!it.unchecked.is_empty()).then(|| databases(&it.unchecked)));
@@ -60,4 +63,18 @@ pub async fn switchover_warnings(contents: &Contents, rest: &Rest, leader: &str,
             .extend(gap.map(|gap| format!("could not check the locales and extensions of {name} ({gap})")));
     }
     warnings
+}
+
+fn fitness_warning(name: &str, key: &directory::Member) -> Option<String> {
+    match key.fitness() {
+        Fitness::Fit => None,
+        Fitness::OtherCollations => {
+            let seconds = key.get(field::REBUILD_SECONDS).known().unwrap_or(0).max(1);
+            Some(format!(
+                "as the primary, {name} would verify its indexes, and rebuild those whose order has changed. Clients would \
+                 wait for up to about {seconds} s"
+            ))
+        }
+        fitness => Some(format!("{name} has {fitness}, so it would answer wrongly as the primary")),
+    }
 }

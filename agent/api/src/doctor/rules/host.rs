@@ -18,11 +18,13 @@ pub(super) fn rest(facts: &Facts) -> Vec<Outcome> {
     each_host(facts, |report| {
         vec![if report.rest_is_open {
             Outcome::warning(
-                "the REST API is unauthenticated: any client that reaches it can switch over, restart or re-clone",
+                "restapi.allowlist admits every address, and there is no authentication: any client can switch over, restart or re-clone",
                 "set the same restapi.authentication on all members, and run `primacy reload` (/usr/share/primacy/docs/operations/tls.md)",
             )
         } else {
-            Outcome::ok("changes need a password, a client certificate or an allowed address")
+            Outcome::ok(
+                "changes need a password, a client certificate, an allowed address or a member's host",
+            )
         }]
     })
 }

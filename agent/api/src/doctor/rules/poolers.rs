@@ -32,9 +32,8 @@ fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
         } else {
             "PgBouncer does not start"
         };
-        let problem = report.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
         // Any client can send such a report.
-        return Outcome::warning(format!("the pooler's key is not valid{problem}, so {effect}"), RENEW_KEY);
+        return Outcome::warning(format!("the pooler's key is not valid, so {effect}"), RENEW_KEY);
     }
     if let Some(problem) = &report.problem {
         let outcome = Outcome::warning(problem.clone(), "see the proxy's log on that host");

@@ -3,7 +3,7 @@
 use super::subjects::{answering, each_member, period, same_version};
 use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
-use crate::doctor::software::{databases, indexes_to_rebuild, problems};
+use crate::doctor::software::{databases, problems};
 use primacy_member::status::member::MemberStatus;
 use primacy_postgres::LibraryState;
 
@@ -196,17 +196,11 @@ pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
             }
         };
         let found = problems(own, primary);
-        // The standbys have the same indexes.
-        if !own.indexes_to_rebuild.is_empty() && (super::cluster::is_primary(status) || primary.is_none()) {
-            Outcome::warning(
-                [indexes_to_rebuild(own)].into_iter().chain(found).collect::<Vec<_>>().join("; "),
-                "run REINDEX INDEX CONCURRENTLY for each one, or `reindexdb --concurrently DATABASE` (/usr/share/primacy/docs/operations/upgrades.md#collations)",
-            )
-        } else if !found.is_empty() {
+        if !found.is_empty() {
             Outcome::warning(
                 found.join("; "),
-                "install the same packages on all hosts, and restart PostgreSQL for a new locale; if all hosts have a new \
-                 collation version, run REINDEX and refresh the version (/usr/share/primacy/docs/operations/doctor.md)",
+                "install the same packages on all hosts, and restart PostgreSQL there. Until then, a standby that would answer \
+                 wrongly gets no reads; a primary rebuilds its indexes by itself (/usr/share/primacy/docs/operations/patching.md)",
             )
         } else if own.unchecked.is_empty() {
             Outcome::ok("the host has the locales, collation versions and extensions of all databases")

@@ -8,6 +8,7 @@ use crate::backup::jobs::{Claim, Queue, Record};
 use crate::backup::labels;
 use crate::backup::manifest::Unreadable;
 use crate::backup::member::{self, QUERY_TIMEOUT};
+use crate::backup::page_errors;
 use crate::backup::pgbackrest::{BRIEF, PgBackRest, is_full};
 use crate::backup::schedule::{self, Causes, Job};
 use crate::backup::target::time_text;
@@ -239,14 +240,24 @@ impl Work {
         self.copy_files(&tool, kind).await?;
         self.refresh().await?;
         let newest = self.taken.last().cloned().context("the repository does not list the backup")?;
-        self.confirm(&tool, &newest.label).await?;
-        Ok(format!(
+        let damaged_files = self.confirm(&tool, &newest.label).await?;
+        let mut summary = format!(
             "backup {} is complete: {}, {} of data, {} added to the repository",
             newest.label,
             newest.kind,
             Bytes(newest.bytes),
             Bytes(newest.stored_bytes)
-        ))
+        );
+        if !damaged_files.is_empty() {
+            summary += &format!("; warning: {}", page_errors::describe(&newest.label, &damaged_files));
+        }
+        if let Some(intact) = page_errors::last_intact(&self.taken) {
+            summary += &format!(
+                ". Restores use backup {}, and none expires until a new one is intact",
+                intact.label
+            );
+        }
+        Ok(summary)
     }
 
     fn report_progress(&self, step: &str) {
@@ -279,22 +290,24 @@ impl Work {
     }
 
     /// Keeps a new backup only if pgBackRest can read it, and only then lets it replace older ones.
-    async fn confirm(&mut self, tool: &PgBackRest, label: &str) -> anyhow::Result<()> {
-        if let Err(error) = tool.load_manifest(label).await {
-            if error.is::<Unreadable>() {
+    /// Returns its files with page errors.
+    async fn confirm(&mut self, tool: &PgBackRest, label: &str) -> anyhow::Result<Vec<String>> {
+        let manifest = match tool.load_manifest(label).await {
+            Err(error) if error.is::<Unreadable>() => {
                 let removed = tool.remove_unreadable(label).await;
                 removed.with_context(|| format!("{error}; it could not be removed"))?;
                 self.refresh().await?;
+                return Err(error);
             }
-            return Err(error);
-        }
+            loaded => loaded?,
+        };
         if tool.expires_automatically() {
-            let expired = tool.output(tool.command(&["expire"])).await;
-            expired.with_context(|| {
+            tool.expire(&self.taken).await.with_context(|| {
                 format!("backup {label} is complete, but older ones could not be expired")
             })?;
         }
-        self.refresh().await
+        self.refresh().await?;
+        Ok(manifest.damaged_files)
     }
 }
 

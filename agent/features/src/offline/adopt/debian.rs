@@ -19,12 +19,16 @@ pub async fn unregister(args: &Adoption<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// After an adoption or its dry run: warns about each registration, and removes it if the operator agrees.
+/// After an adoption or its dry run: warns about each registration, and removes it if the operator agrees. After an adoption,
+/// Debian no longer starts the cluster at boot.
 ///
 /// # Errors
 /// If one cannot be removed.
 pub async fn offer(args: &Adoption<'_>) -> Result<(), Failure> {
     for cluster in DebianCluster::find(&args.settings.postgres.data_dir) {
+        if !args.dry_run {
+            disable_start(args, &cluster);
+        }
         if cluster.is_ending {
             continue;
         }
@@ -41,6 +45,19 @@ pub async fn offer(args: &Adoption<'_>) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn disable_start(args: &Adoption<'_>, cluster: &DebianCluster) {
+    match cluster.disable_start() {
+        Ok(None) => {}
+        Ok(Some(path)) => args.operator.notify(&format!(
+            "Wrote `manual` to {}, so that only the agent starts PostgreSQL.",
+            path.display()
+        )),
+        Err(error) => args.operator.notify(&format!(
+            "warning: Debian still starts this cluster at boot: {error}. Write `manual` to that file."
+        )),
+    }
 }
 
 async fn remove(args: &Adoption<'_>, cluster: &DebianCluster) -> Result<(), Failure> {

@@ -189,7 +189,13 @@ async fn write(plan: &Plan) -> Result<bool, Failure> {
     } else if plan.local.standby {
         let priority = settings.core.priority;
         let sync_priority = settings.core.sync_priority;
-        let member = Member { name: settings.name.clone(), copy: plan.state.copy, priority, sync_priority };
+        let member = Member {
+            name: settings.name.clone(),
+            copy: plan.state.copy,
+            priority,
+            sync_priority,
+            fitness: Default::default(),
+        };
         let standby = running::Registration { member, lineage: plan.state.lineage.clone() };
         register(&client, snapshot, &Registration { standby, api_url: settings.rest.url("/patroni") }).await
     } else {

@@ -90,10 +90,15 @@ impl Observation {
         // The leader may never list these members, so they are neither waited for nor chosen as its
         // successor.
         let record = record.filter(|_| !status.is_detached_by_design() && !status.delayed_replay);
+        // A restart in place is better than a successor that would answer wrongly.
+        let running = self.statuses.keys().filter_map(|name| view.members.get(&Name::from(name.as_str())));
+        let best = running.filter(|other| other.priority > 0).map(|other| other.fitness).min();
         Member {
             name,
             available: serves && status.state == "running" && status.primacy.restartable,
-            priority: record.map_or(0, |record| record.priority),
+            priority: record
+                .filter(|record| Some(record.fitness) <= best)
+                .map_or(0, |record| record.priority),
             may_acknowledge: record.is_some_and(|record| record.may_acknowledge()),
             listed: quorum.is_some_and(|quorum| {
                 quorum.members.contains_key(&key) && (quorum.acks == 0 || acknowledges)

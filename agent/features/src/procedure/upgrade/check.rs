@@ -11,6 +11,7 @@ use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_instance::environment;
 use primacy_member::host::tasks::try_blocking;
 use primacy_postgres::adoption::{DebianCluster, Unregistered};
+use primacy_postgres::{ChangedCollation, rebuild_time};
 use primacy_postgres::{Feature, Instant, MajorUpgrade, Postgres, Survey, Version, slot_name};
 use primacy_store::records::member_key::field;
 use std::time::Duration;
@@ -59,13 +60,14 @@ impl Member<'_> {
                 "warning: {me}: PostgreSQL {to} lacks these parameters, so they will be ignored: {names}"
             ));
         }
-        notes.extend(self.check_collations(&survey, is_source).await?);
+        let changed = upgrade.changed_collations(&survey).await?;
+        notes.extend(self.describe_collations(&changed, is_source));
         let losses = self.losses(&survey, from, is_source);
         if !goal.is_check && !goal.accepts_loss && !losses.is_empty() {
             bail!("the upgrade would not keep {}; pass --accept-loss", losses.join(", and "));
         }
         if is_source {
-            notes.extend(self.check_source(&survey).await?);
+            notes.extend(self.check_source(&survey, &changed).await?);
         } else {
             notes.extend(self.check_standby(procedure).await?);
         }
@@ -78,7 +80,11 @@ impl Member<'_> {
         Ok(Findings { notes, losses, has_checksums: Some(survey.has_checksums()), ..Findings::default() })
     }
 
-    async fn check_source(&self, survey: &Survey) -> anyhow::Result<Vec<String>> {
+    async fn check_source(
+        &self,
+        survey: &Survey,
+        changed: &[ChangedCollation],
+    ) -> anyhow::Result<Vec<String>> {
         let mut notes = Vec::from_iter(self.check_archive().await?);
         if let Some(names) = listed(&survey.prepared) {
             notes.push(format!(
@@ -86,7 +92,7 @@ impl Member<'_> {
             ));
         }
         if self.goal.rehearses {
-            notes.push(rehearse(self.upgrade, survey).await?);
+            notes.push(rehearse(self.upgrade, survey, changed).await?);
         }
         Ok(notes)
     }
@@ -102,10 +108,10 @@ impl Member<'_> {
     }
 
     /// The standbys have the primary's indexes, but their hosts can have other libraries.
-    async fn check_collations(&self, survey: &Survey, is_source: bool) -> anyhow::Result<Vec<String>> {
+    fn describe_collations(&self, collations: &[ChangedCollation], is_source: bool) -> Vec<String> {
         let me = self.agent.settings.get().name.clone();
         let mut notes = Vec::new();
-        for changed in self.upgrade.changed_collations(survey).await? {
+        for changed in collations {
             let mut note = format!(
                 "warning: {me}: PostgreSQL {} has version {} of the collation {}, but the data was sorted \
                  with {}",
@@ -113,8 +119,8 @@ impl Member<'_> {
             );
             if is_source {
                 note += &format!(
-                    ". Until you run REINDEX after the upgrade, these indexes of database {} can miss rows \
-                     and admit duplicates: {}",
+                    ". The new primary verifies these indexes of database {}, and rebuilds those whose order has \
+                     changed: {}",
                     changed.database,
                     listed_indexes(&changed.indexes)
                 );
@@ -123,12 +129,12 @@ impl Member<'_> {
                 notes.push(note);
             }
         }
-        // The log has a limit, and `primacy doctor` names all indexes afterwards.
+        // The log has a limit.
         if notes.len() > COLLATIONS_MAX {
             notes.truncate(COLLATIONS_MAX);
             notes.push(format!("warning: {me}: further collations or databases are affected"));
         }
-        Ok(notes)
+        notes
     }
 
     /// Removing the old version is the usual last step of an upgrade on Debian, and would delete the new
@@ -236,15 +242,26 @@ pub(super) fn archiving_failure(agent: &Handles) -> Option<String> {
     archive.error.filter(|_| archive.pending_files > 0)
 }
 
-async fn rehearse(upgrade: &MajorUpgrade, survey: &Survey) -> anyhow::Result<String> {
+async fn rehearse(
+    upgrade: &MajorUpgrade,
+    survey: &Survey,
+    changed: &[ChangedCollation],
+) -> anyhow::Result<String> {
     if !survey.allows_dump() {
         return Ok("warning: the upgrade was not rehearsed, because a dump of the schema needs a higher \
                    max_locks_per_transaction"
             .to_owned());
     }
     let took = upgrade.rehearse(survey).await.context("the rehearsal has failed")?.as_secs_f64();
-    Ok(format!(
-        "pg_upgrade took {took:.0} s in the rehearsal; expect writes to pause for about {:.0} s",
-        PAUSE_SECONDS + PAUSE_FACTOR * took
-    ))
+    let indexes = rebuild_time(changed.iter().map(|collation| collation.unique_bytes).sum()).as_secs_f64();
+    let pause = PAUSE_SECONDS + PAUSE_FACTOR * took + indexes;
+    let mut note = format!(
+        "pg_upgrade took {took:.0} s in the rehearsal; expect writes to pause for about {pause:.0} s"
+    );
+    if indexes >= 1.0 {
+        note += &format!(
+            ", of which {indexes:.0} s are for rebuilding unique indexes if their order has changed"
+        );
+    }
+    Ok(note)
 }

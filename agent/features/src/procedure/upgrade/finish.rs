@@ -2,7 +2,6 @@
 //! failures are warnings.
 
 use super::check::SURVEY_TIMEOUT;
-use super::findings::listed_indexes;
 use crate::backup::jobs::Queue;
 use crate::backup::pgbackrest::PgBackRest;
 use crate::backup::protocol::TIME_LIMIT;
@@ -28,9 +27,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between two attempts to write to the store.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most databases whose indexes the log names.
-const DATABASES_MAX: usize = 10;
-
 /// Returns the lines for the procedure's log.
 pub(super) async fn run(
     agent: &Handles,
@@ -51,14 +47,16 @@ pub(super) async fn run(
             "warning: {me}: statistics are missing; run `vacuumdb --all --analyze-in-stages`: {error}"
         ));
     }
-    notes.extend(indexes_to_rebuild(postgres).await);
     notes
 }
 
 /// Waits until this member has committed a transaction, and records that.
 async fn first_commit(agent: &Handles, postgres: &Postgres, procedure: &Procedure) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SURVEY_TIMEOUT;
+    let mut deadline = Instant::now() + SURVEY_TIMEOUT;
     while let Err(error) = commit(agent, postgres, deadline).await {
+        if agent.status.software.get().holds_clients {
+            deadline = Instant::now() + SURVEY_TIMEOUT;
+        }
         if Instant::now() >= deadline {
             return Err(error);
         }
@@ -79,23 +77,6 @@ async fn first_commit(agent: &Handles, postgres: &Postgres, procedure: &Procedur
 async fn commit(agent: &Handles, postgres: &Postgres, deadline: Instant) -> anyhow::Result<()> {
     ensure!(agent.status.node_is(|node| node.is_primary(now())), "its lease is not valid");
     Ok(postgres.commit_once(deadline).await?)
-}
-
-/// The warnings about the indexes whose collation has changed.
-async fn indexes_to_rebuild(postgres: &Postgres) -> Vec<String> {
-    let found = postgres.indexes_to_rebuild(Instant::now() + SURVEY_TIMEOUT).await.unwrap_or_default();
-    let mut warnings = Vec::new();
-    for (database, indexes) in found.iter().take(DATABASES_MAX) {
-        warnings.push(format!(
-            "warning: run REINDEX now for these indexes of database {database}, whose collation has \
-             changed: {}",
-            listed_indexes(indexes)
-        ));
-    }
-    if !found.is_empty() {
-        warnings.push("`primacy doctor` names the indexes that remain to be rebuilt".to_owned());
-    }
-    warnings
 }
 
 /// Moves managed backups to a new stanza, in which the primary then takes a full backup. The old one stays as

@@ -71,9 +71,9 @@ data: {{- toYaml $data | nindent 2 }}
 {{- $login := $escaped | empty | ternary $application.owner (printf "%s:%s" $application.owner $escaped) }}
 {{- $options := "sslmode=require&connect_timeout=2&tcp_user_timeout=3000&keepalives_idle=1&keepalives_interval=1&keepalives_count=2" }}
 {{- $entries := dict "host" $host "port" "5432" "dbname" $application.database "user" $application.owner "password" $password "ca.crt" $authority }}
-{{- $_ := set $entries "uri" (printf "postgresql://%s@%s:5432/%s?target_session_attrs=read-write&%s" $login $host $application.database $options) }}
-{{- $_ := set $entries "replicas-uri" (printf "postgresql://%s@%s-replicas.%s.svc:5432/%s?%s" $login $name $namespace $application.database $options) }}
-{{- $jdbc := printf "jdbc:postgresql://%s:5432/%s?targetServerType=primary&sslmode=require&connectTimeout=2&tcpKeepAlive=true&user=%s" $host $application.database $application.owner }}
+{{- $_ := set $entries "uri" (printf "postgresql://%s@%s:5432/%s?target_session_attrs=read-write&channel_binding=require&%s" $login $host $application.database $options) }}
+{{- $_ := set $entries "replicas-uri" (printf "postgresql://%s@%s-replicas.%s.svc:5432/%s?channel_binding=require&%s" $login $name $namespace $application.database $options) }}
+{{- $jdbc := printf "jdbc:postgresql://%s:5432/%s?targetServerType=primary&sslmode=require&channelBinding=require&connectTimeout=2&tcpKeepAlive=true&user=%s" $host $application.database $application.owner }}
 {{- $_ := set $entries "jdbc-uri" ($escaped | empty | ternary $jdbc (printf "%s&password=%s" $jdbc $escaped)) }}
 {{- if $hasPooler }}
 {{- /* A login can wait during a switchover, so these strings limit only the time for a TCP connection. */}}

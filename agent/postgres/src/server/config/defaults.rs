@@ -18,6 +18,11 @@ use std::path::PathBuf;
 /// subscriptions, so they are removed after a promotion.
 pub(crate) const STANDBY_DEFAULTS: &str = "wal_receiver_timeout = '5s' # standby default\nwal_retrieve_retry_interval = '100ms' # standby default\n";
 
+/// A probe finds the sessions that clients have given up during a suspension, whose resets were dropped. The count is the kernel's
+/// maximum, so that the other sessions outlast the longest `suspend_timeout`.
+const KEEPALIVES: &str =
+    "tcp_keepalives_idle = 10\ntcp_keepalives_interval = 5\ntcp_keepalives_count = 127\n";
+
 /// The parameters needed to monitor a standby, follow a new leader and rewind.
 const REQUIRED: [(&str, &str); 3] =
     [("hot_standby", "on"), ("recovery_target_timeline", "latest"), ("wal_log_hints", "on")];
@@ -35,7 +40,7 @@ impl Settings {
 
     /// The lines that precede the base configuration.
     pub(crate) fn tuning_defaults(&self, primary: bool) -> String {
-        let mut text = String::from("wal_keep_size = '128MB'\n");
+        let mut text = format!("wal_keep_size = '128MB'\n{KEEPALIVES}");
         // Prefer `syncfs` before crash recovery, because syncing file by file can take longer than the
         // recovery itself. It is unsafe if `pg_wal` is a mount point, whose file system PostgreSQL would not
         // sync.
@@ -54,6 +59,18 @@ impl Settings {
             text += &format!("hosts_file = {}\n", quoted(&hosts.to_string_lossy()));
         }
         if primary { text } else { text + STANDBY_DEFAULTS }
+    }
+
+    /// Only complete segments are archived, and a quiet cluster can take days to fill one. Without an archive, the switches would only
+    /// waste space.
+    pub(crate) fn archive_defaults(&self, desired: &DesiredConfig) -> &'static str {
+        let mode =
+            self.user_parameters(desired).remove("archive_mode").unwrap_or_default().to_ascii_lowercase();
+        if ["on", "always", "true", "yes", "1"].contains(&mode.as_str()) {
+            "archive_timeout = 60\n"
+        } else {
+            ""
+        }
     }
 
     /// The parameters that follow the base configuration.

@@ -2,6 +2,7 @@
 
 pub(crate) mod conninfo;
 pub(crate) mod defaults;
+mod listening;
 pub(crate) mod sources;
 pub(crate) mod sync_standbys;
 pub(crate) mod writer;

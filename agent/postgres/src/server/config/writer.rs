@@ -3,7 +3,9 @@
 use crate::config::hba_source::ident_source;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{BASE_CONF, BASE_IDENT, FULL_DISK_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF};
+use crate::names::{
+    BASE_CONF, BASE_IDENT, FULL_DISK_CONF, LISTEN_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF,
+};
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
 use crate::settings::{DesiredConfig, Settings};
@@ -103,6 +105,7 @@ impl Postgres {
         if !files::exists(&self.setup().run_dir.join(FULL_DISK_CONF))? {
             files::create_empty(self.setup().run_dir.clone(), vec![FULL_DISK_CONF.to_owned()]).await?;
         }
+        self.write_listen_files().await?;
         let main = self.setup().main_conf(config, &sockets, "", self.requested.is_primary());
         files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
@@ -210,7 +213,7 @@ impl Settings {
         let port = self.port.to_string();
         let sockets = self.socket_list(sockets);
         parameters.insert("port", &port);
-        parameters.insert("listen_addresses", &self.listen_addresses);
+        parameters.insert("listen_addresses", "");
         parameters.insert("unix_socket_directories", &sockets);
         parameters.entry("cluster_name").or_insert(&self.scope);
         let base = match &self.custom_conf {
@@ -219,13 +222,13 @@ impl Settings {
         };
         let mut text = format!(
             "# Written by primacy at start and reload; your own settings are in {base}.\n{}include {}\n",
-            self.tuning_defaults(primary),
+            self.tuning_defaults(primary) + self.archive_defaults(config),
             quoted(&base)
         );
         for (name, value) in parameters {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
-        for optional in [SLOTS_CONF, PATHS_CONF, FULL_DISK_CONF] {
+        for optional in [SLOTS_CONF, PATHS_CONF, FULL_DISK_CONF, LISTEN_CONF] {
             let path = quoted(&self.run_dir.join(optional).to_string_lossy());
             writeln!(text, "include_if_exists {path}").expect("writing to a string");
         }

@@ -242,7 +242,10 @@ async fn temporary_files_of_the_agent_are_removed() {
         "mkdir data.new-1 data.new-2; touch data.aside-1.primacy-new data.new-2/primacy-making.primacy-new",
         "",
     );
-    assert_eq!(node.postgres.prune_quarantine(Default::default(), soon()).await.unwrap().odd, [""; 0]);
+    assert_eq!(
+        node.postgres.prune_quarantine(Default::default(), |_| true, soon()).await.unwrap().odd,
+        [""; 0]
+    );
     node.postgres.remove_unfinished(soon()).await.unwrap();
     // The rename fails, because a directory has that name.
     primacy_os::files::replace(&node.root.join("run"), b"x").unwrap_err();

@@ -57,7 +57,8 @@ fn record() -> impl Strategy<Value = Record> {
             name,
             copy,
             priority: 1,
-            sync_priority: 1
+            sync_priority: 1,
+            fitness: Default::default()
         })),
         (epoch(), option::of(name())).prop_map(|(epoch, to)| Record::Switchover(Switchover::new(epoch, to))),
         (name(), option::of(any::<u64>().prop_map(SystemId))).prop_map(|(by, system)| {

@@ -105,7 +105,13 @@ impl Truth<'_> {
         let Ok(records) = running::records(&self.view, &cluster, &server, &state) else { return Ok(()) };
         if records.is_empty() {
             let priority = u32::from(self.hosts[me].promotable);
-            let member = Member { name: server.name, copy: state.copy, priority, sync_priority: 1 };
+            let member = Member {
+                name: server.name,
+                copy: state.copy,
+                priority,
+                sync_priority: 1,
+                fitness: Default::default(),
+            };
             self.hosts[me].registration = Some(Registration { member, lineage: state.lineage });
             return Ok(());
         }

@@ -23,7 +23,13 @@ fn ready() -> (Cluster, Server) {
     let server =
         Server { name: "a".into(), data: data(&[0, 100]), role: waiting_for(1, &["b"]), managed: false };
     let peer = |name: &str| {
-        let member = Member { name: name.into(), copy: DataDirId(2), priority: 1, sync_priority: 1 };
+        let member = Member {
+            name: name.into(),
+            copy: DataDirId(2),
+            priority: 1,
+            sync_priority: 1,
+            fitness: Default::default(),
+        };
         let registration = Some(Registration { member, lineage: state(&server).lineage });
         (Name::from(name), Peer { registration, streaming: true, ..Peer::default() })
     };

@@ -154,6 +154,7 @@ pub(crate) fn behind_haproxy(cluster: &Cluster) -> Result<()> {
 pub(crate) fn behind_the_proxy(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [first] = cluster.nodes();
+    first.configure(json!({ "primacy": { "require_proxy_source": false } }));
     first.configure(json!({ "proxy": { "read_write": format!("{}:5000", first.host.address()) } }));
     switch_behind(cluster, &first.host.address(), 0)
 }

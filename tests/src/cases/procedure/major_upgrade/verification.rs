@@ -149,31 +149,22 @@ pub(crate) fn unusual_cluster(cluster: &Cluster) -> Result<()> {
     a.sh(&format!("truncate -s 8T data/{orphan}"))?;
     let indexes = "public.late, public.names_pkey";
     let checked = upgrade(a, &["--check"])?.checked()?;
-    ensure!(checked.contains(&format!("admit duplicates: {indexes}\n")), "{checked}");
+    ensure!(checked.contains(&format!("whose order has changed: {indexes}\n")), "{checked}");
     // This transaction commits between the survey and the shutdown.
     let open = "BEGIN; CREATE TABLE newer (id serial); \
                 DO $$ BEGIN WHILE pg_stat_file(current_setting('data_directory') || '.upgrade/survey.json', true) IS NULL LOOP PERFORM pg_sleep(0.01); END LOOP; END $$; COMMIT";
     let session = a.spawn(&["psql", "-c", open])?;
-    let output = upgrade(a, &QUICKLY)?.checked()?;
+    upgrade(a, &QUICKLY)?.checked()?;
     session.wait(TIMEOUT)?.checked()?;
     ensure!(
         a.sql("INSERT INTO newer DEFAULT VALUES RETURNING id")?.starts_with('1'),
         "the new sequence has another value"
     );
-    ensure!(output.contains(&format!("whose collation has changed: {indexes}\n")), "{output}");
     check(cluster, &ledger, &nodes, NEW)?;
-
-    for (index, remaining) in [("late", Some(indexes)), ("names_pkey", Some("public.names_pkey")), ("", None)]
-    {
-        let report = a.cli(&["doctor"])?.text;
-        let found =
-            report.split_once("admit duplicates: ").and_then(|(_, rest)| rest.split_once(" in database"));
-        ensure!(found.map(|(names, _)| names) == remaining, "{report}");
-        if remaining.is_some() {
-            a.sql(&format!("REINDEX INDEX CONCURRENTLY {index}"))?;
-        }
-    }
-    Ok(())
+    let version =
+        "SELECT collversion = pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'en-x-icu'";
+    a.wait_sql(version, "t")?;
+    a.wait_sql("SELECT count(*) FROM pg_index WHERE indrelid = 'names'::regclass AND indisvalid", "3")
 }
 
 /// A logical slot that the upgrade has lost is not created again by a later leader.

@@ -9,6 +9,8 @@ primacy_scope: main
 primacy_name: "{{ inventory_hostname_short }}"
 # The address that the other members connect to. If it is empty, Primacy chooses it from the routing table.
 primacy_address: ""
+# The data center or availability zone of this host. Set it for all hosts or for none.
+primacy_site: ""
 # A witness runs etcd, but no PostgreSQL.
 primacy_witness: false
 # Another name than primacy.yml selects the unit primacy@NAME, for a further cluster on the same hosts.

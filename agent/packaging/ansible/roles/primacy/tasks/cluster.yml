@@ -22,7 +22,8 @@
       {%- endfor %}
     primacy_options: >-
       {{ ['--config-file', primacy_config_file, '--name', primacy_name]
-         + (['--address', primacy_address] if primacy_address else []) }}
+         + (['--address', primacy_address] if primacy_address else [])
+         + (['--site', primacy_site] if primacy_site else []) }}
 
 - name: Check that no cluster exists before creating one
   ansible.builtin.assert:
