@@ -179,7 +179,7 @@ async fn add_extra_headers(State(api): State<Api>, mut response: Response) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::test_api;
+    use crate::state::{local_client, test_api};
     use axum::body::{Body, to_bytes};
     use hyper::service::Service as _;
     use hyper_util::service::TowerToHyperService;
@@ -204,7 +204,7 @@ mod tests {
         authorization: Option<&str>,
     ) -> (u16, String) {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        let mut request = Request::builder().method(method).uri(path);
+        let mut request = Request::builder().method(method).uri(path).extension(local_client());
         if let Some(body) = body {
             request = request.header("content-length", body.len());
         }

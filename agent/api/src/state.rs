@@ -92,3 +92,10 @@ pub(crate) fn test_api(restapi: &str) -> Api {
         etcd: Shared::default(),
     }
 }
+
+/// A client on the member's own host.
+#[cfg(test)]
+pub(crate) fn local_client() -> primacy_member::http::server::ClientInfo {
+    let address = Some(std::net::Ipv4Addr::LOCALHOST.into());
+    primacy_member::http::server::ClientInfo { address, ..Default::default() }
+}

@@ -12,6 +12,7 @@ mod rename;
 mod run;
 mod signals;
 mod startup;
+mod suspension;
 mod unique_name;
 mod witness;
 

@@ -8,6 +8,7 @@ use super::node_site::NodeSite;
 use super::reload::{AgentReloader, Loaded, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources, Initial};
+use super::suspension::limit_suspension;
 use anyhow::Context;
 use primacy_api::Api;
 use primacy_core::{Incarnation, Node};
@@ -118,7 +119,7 @@ async fn run_member(
     if let Err(why) = watchdog {
         startup::disable_watchdog(&mut settings, &status, &why);
     }
-    startup::limit_suspension(&mut settings);
+    limit_suspension(&mut settings);
     let live = LiveSettings::new(settings);
     let (core, config_changes) = mpsc::unbounded_channel();
     let absence = before.as_ref().and_then(|it| it.lease_needed);

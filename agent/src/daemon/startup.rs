@@ -5,7 +5,6 @@ use super::live_upgrade::Held;
 use super::reload::Loaded;
 use super::{checks, rename, unique_name};
 use anyhow::Context as _;
-use primacy_core::Span;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_instance::preflight;
@@ -90,14 +89,6 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
         status.watchdog_failed.writer().set(true);
     } else {
         tracing::warn!(%why, "the watchdog device is unusable; continuing without it");
-    }
-}
-
-/// Shortens the default suspension if clients cannot be made to notice it. They would wait for a replaced primary until it ends.
-pub(super) fn limit_suspension(settings: &mut Settings) {
-    const UNNOTICED_TIMEOUT: Span = Span::secs(5);
-    if !settings.has_suspend_timeout && !primacy_guard::permissions::can_silence() {
-        settings.core.suspend_timeout = Some(UNNOTICED_TIMEOUT);
     }
 }
 

@@ -124,7 +124,7 @@ fn an_early_suspension_outlasts_a_renewal_and_needs_its_agent() {
     check(SERVING, &[begin, (100, Input::Wake, Decision::Suspend)]);
 
     let mut fence = Fence::resumed(Some((Epoch(2), Time(100))), Time(0));
-    fence.step(Time(10), Input::SuspendEarly(true), &SERVING);
+    assert_eq!(fence.step(Time(10), Input::SuspendEarly(true), &SERVING), Decision::Stop);
     let orphaned = Situation { has_suspending_agent: false, ..SERVING };
     assert_eq!(fence.step(Time(11), Input::Wake, &orphaned), KILL);
 }

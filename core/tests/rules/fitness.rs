@@ -1,7 +1,6 @@
 //! Members whose servers would answer wrongly.
 
 use crate::host::*;
-use primacy_core::output::Reply;
 use primacy_core::store::{Member, Record, Refusal};
 use primacy_core::{Event, Finding, Fitness, Input};
 
@@ -16,7 +15,7 @@ fn switchover(fitness: Fitness, to: Option<&str>, followers: &[(&str, u64)]) -> 
     a.settle();
     a.switchover(to);
     a.settle();
-    if let [(_, Reply::Refused(refusal))] = a.take_replies()[..] {
+    if let Some(refusal) = a.store.switchover.as_ref().and_then(|request| request.refused) {
         return Err(refusal);
     }
     let released = a.store.lease.as_ref().and_then(|lease| lease.released.clone());

@@ -1,7 +1,9 @@
 //! A primary that is suspended at its kill deadline, and standbys that were cut off with it.
 
 use crate::host::*;
+use crate::sync_replication::{promoted, sync_primary};
 use primacy_core::instance::Op;
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::Record;
 use primacy_core::{Config, Epoch, Event, Input, Output, Span, Timer};
 
@@ -133,8 +135,8 @@ fn only_a_standby_that_was_paused_waits_for_the_leader() {
 /// The synchronous primary `a`, which its standbys may replace after a second of silence.
 fn replaceable_leader() -> Host {
     let config = Config { acks: 1, suspect_after: secs(1), suspend_timeout: Some(TIMEOUT), ..config("a") };
-    let mut a = Host::primary_with(config);
-    a.observe(writable(at(2, 200), &[("b", 200), ("c", 200)]));
+    let mut a = promoted(config);
+    a.observe(sync_primary(100, &[("b", 100), ("c", 100)], SyncStandbys::block_commits()));
     a.settle();
     a
 }

@@ -86,7 +86,7 @@ pub(crate) fn hide_in_events(lines: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crate::routes::router;
-    use crate::state::{Api, test_api};
+    use crate::state::{Api, local_client, test_api};
     use axum::body::{Body, to_bytes};
     use axum::extract::Request;
     use hyper::service::Service as _;
@@ -127,7 +127,10 @@ mod tests {
     }
 
     async fn shows_text(api: &Api, path: &str, authorization: &str) -> bool {
-        let request = Request::get(path).header("authorization", authorization).body(Body::empty());
+        let request = Request::get(path)
+            .extension(local_client())
+            .header("authorization", authorization)
+            .body(Body::empty());
         let Ok(response) =
             TowerToHyperService::new(router(api.clone())).call(request.expect("a request")).await;
         let body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");

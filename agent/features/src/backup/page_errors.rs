@@ -1,4 +1,5 @@
-//! Backups of a database that had pages with a wrong checksum. They are used and kept only beside the last intact one.
+//! Backups of a database that had pages with a wrong checksum. The last intact backup is preferred to
+//! them, and kept.
 
 use super::catalog::BackupSet;
 use super::pgbackrest::PgBackRest;
@@ -33,7 +34,8 @@ impl PgBackRest {
         Ok(())
     }
 
-    /// Applies the retention to the `backups`. Nothing expires while that could remove the last intact one, or its WAL.
+    /// Applies the retention to the `backups`. Nothing expires while that could remove the last intact one,
+    /// or its WAL.
     pub(super) async fn expire(&self, backups: &[BackupSet]) -> anyhow::Result<()> {
         if last_intact(backups).is_some() {
             return Ok(());

@@ -306,7 +306,10 @@ impl FitnessWatch {
             bytes = repair.presort(&self.ctx.postgres, &changed) => bytes.unwrap_or_default(),
             () = self.wake.notified() => return self.wake.notify_one(),
         };
-        self.status.update(|status| (status.unverified_bytes, status.repair) = (unverified_bytes, None));
+        self.status.update(|status| {
+            status.unverified_bytes = unverified_bytes;
+            status.repair = None;
+        });
     }
 
     async fn admit_clients(&self, repair: &mut Repair, own: &Mismatches) {
@@ -355,6 +358,9 @@ impl FitnessWatch {
     }
 
     fn set_repair(&self, text: Option<&str>) {
-        self.status.update(|status| (status.unverified_bytes, status.repair) = (0, text.map(str::to_owned)));
+        self.status.update(|status| {
+            status.unverified_bytes = 0;
+            status.repair = text.map(str::to_owned);
+        });
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the collations of which the new version has another version, and marks them in the new catalogs.
 //!
-//! `initdb` records the new version of each predefined collation, so PostgreSQL would not notice the change. The mark makes the new
-//! primary [verify and rebuild](crate::server::collations) their indexes.
+//! `initdb` records the new version of each predefined collation, so PostgreSQL would not notice the
+//! change. The mark makes the new primary [verify and rebuild](crate::server::collations) their indexes.
 
 use super::scratch::Scratch;
 use super::survey::Survey;

@@ -2,7 +2,7 @@
 
 use super::job::{Changes, Job, Loaded, Trigger, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
-use crate::daemon::startup::limit_suspension;
+use crate::daemon::suspension::limit_suspension;
 use primacy_core::Config;
 use primacy_member::host::tasks::blocking;
 use primacy_member::log;

@@ -149,7 +149,10 @@ mod tests {
     fn declared_defaults_are_those_in_effect() {
         for key in primacy_config::known::all() {
             let Some(default) = &key.default else { continue };
-            let [set, unset] = [default, "null"].map(|value| with_key(&key.path(), value).expect(key.name));
+            let [mut set, unset] =
+                [default, "null"].map(|value| with_key(&key.path(), value).expect(key.name));
+            // The agent may shorten only the default.
+            set.has_suspend_timeout = false;
             assert!(are_equivalent(&set, &unset), "{}", key.path());
         }
     }

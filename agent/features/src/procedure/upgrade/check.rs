@@ -119,8 +119,8 @@ impl Member<'_> {
             );
             if is_source {
                 note += &format!(
-                    ". The new primary verifies these indexes of database {}, and rebuilds those whose order has \
-                     changed: {}",
+                    ". The new primary verifies these indexes of database {}, and rebuilds those whose \
+                     order has changed: {}",
                     changed.database,
                     listed_indexes(&changed.indexes)
                 );
