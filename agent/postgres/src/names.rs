@@ -133,6 +133,12 @@ pub(crate) const REJECT_ALL_HBA: &str = "pg_hba.recovery";
 pub(crate) const PATHS_CONF: &str = "paths.conf";
 /// Sets `listen_addresses` for a server that the agent has not started, while that is permitted.
 pub(crate) const LISTEN_CONF: &str = "listen.conf";
+
+/// While subscriptions are held: sets `dynamic_library_path`.
+pub(crate) const HOLD_CONF: &str = "hold.conf";
+
+/// The first directory of that path. Its name appears in the errors of the workers.
+pub(crate) const HELD_LIBRARIES: &str = "subscriptions-wait-for-indexes";
 /// The parameters that logical slots need.
 pub(crate) const SLOTS_CONF: &str = "slots.conf";
 /// The parameters that stop writes. The file is empty unless a volume is full.

@@ -44,15 +44,22 @@ impl Mismatches {
         changed.map(|it| format!("the collation {} has version {}", it.name, it.actual))
     }
 
+    fn libraries(&self) -> Option<&String> {
+        self.0.values().filter_map(|findings| findings.libraries.as_ref()).min()
+    }
+
     /// What other members compare their own mismatches with.
     pub(super) fn texts(&self) -> BTreeSet<String> {
-        let all: BTreeSet<String> = self.collations().chain(self.missing()).collect();
+        let all: BTreeSet<String> =
+            self.collations().chain(self.missing()).chain(self.libraries().cloned()).collect();
         all.into_iter().take(PUBLISHED_MAX).collect()
     }
 
     /// Whether the indexes were not in use with this host's collations.
     pub(super) fn has_other_collations(&self, accepted: &BTreeSet<String>) -> bool {
-        self.is_rebuilding() || self.collations().any(|text| !accepted.contains(&text))
+        // A leader with the same libraries has the same mismatches, even if it has not noticed the newest.
+        let is_like_leader = self.libraries().is_some_and(|text| accepted.contains(text));
+        self.is_rebuilding() || !is_like_leader && self.collations().any(|text| !accepted.contains(&text))
     }
 
     /// A mismatch that a leader has served with, such as the library of an unused function, makes no member worse than that leader.
@@ -100,6 +107,18 @@ mod tests {
         assert_eq!(own.fitness(&own.missing_software(), false), Fitness::OtherCollations);
         assert_eq!(own.fitness(&own.texts(), false), Fitness::Fit);
         assert_eq!(own.fitness(&own.texts(), true), Fitness::CorruptPages);
+    }
+
+    #[test]
+    fn a_new_mismatch_is_excused_by_the_leaders_libraries() {
+        let with_libraries = |recorded, libraries: &str| {
+            let mut examination = found(&[], recorded);
+            examination.values_mut().flatten().for_each(|it| it.libraries = Some(libraries.to_owned()));
+            mismatches(examination)
+        };
+        let accepted = with_libraries(None, "new").texts();
+        assert_eq!(with_libraries(Some("1"), "new").fitness(&accepted, false), Fitness::Fit);
+        assert_eq!(with_libraries(Some("1"), "newer").fitness(&accepted, false), Fitness::OtherCollations);
     }
 
     #[test]

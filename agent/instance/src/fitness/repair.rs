@@ -4,12 +4,19 @@
 
 use primacy_postgres::{Error, Index, IndexSession, Postgres, Stage};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Indexes up to this total size are verified before clients are admitted in any case, because that takes no noticeable time.
 const SMALL_BYTES: u64 = 4 << 20;
 
 /// Each index counts as at least this large, for the statements that it needs.
 const OVERHEAD_BYTES: u64 = 64 << 10;
+
+/// The most rebuilds that wait for a lock. Each occupies a connection.
+const QUEUED_MAX: usize = 10;
+
+/// The time for a rebuild to request its lock.
+const QUEUING_TIME: Duration = Duration::from_millis(300);
 
 /// The OIDs of the changed collations in each database.
 pub(super) type Changed = BTreeMap<String, Vec<u32>>;
@@ -24,6 +31,8 @@ pub(super) struct Repair {
     presorted: BTreeSet<Key>,
     /// The primary has verified them.
     verified: BTreeSet<Key>,
+    /// The primary has rebuilt the indexes with these databases and names.
+    rebuilt: BTreeSet<(String, String)>,
     /// Their rows violate their constraint. Another attempt would only block the table again.
     violated: BTreeMap<Key, String>,
 }
@@ -55,6 +64,7 @@ impl Repair {
             postgres.index_session(database, collations.clone()).await?.record(Stage::Rebuilding).await?;
         }
         let mut small_bytes = SMALL_BYTES;
+        let mut queued = 0;
         for (database, collations) in changed {
             let session = postgres.index_session(database, collations.clone()).await?;
             for index in session.indexes().await?.iter().filter(|index| index.is_valid) {
@@ -67,6 +77,14 @@ impl Repair {
                     session.invalidate(index).await
                 } else {
                     self.repair(&session, key, index, true).await
+                };
+                let result = match result {
+                    Err(error) if is_locked(&error) && queued < QUEUED_MAX => {
+                        queued += 1;
+                        queue_rebuild(postgres, database, index).await
+                    }
+                    Err(_) if !index.is_constraint => session.invalidate(index).await,
+                    result => result,
                 };
                 if let Err(error) = result {
                     tracing::error!(%error, database, index = index.name, "an index may give wrong results");
@@ -122,6 +140,10 @@ impl Repair {
         if let Some(violation) = self.violated.get(&key) {
             return Err(Error::Unfit(violation.clone()));
         }
+        let name = (key.0.clone(), index.name.clone());
+        if self.rebuilt.contains(&name) && index.is_valid {
+            return Ok(());
+        }
         if self.verified.contains(&key) || session.verify(index).await? {
             self.verified.insert(key);
             return Ok(());
@@ -131,18 +153,24 @@ impl Repair {
             index = index.name,
             "rebuilding an index, because its collation has changed"
         );
-        if !index.is_constraint && !is_alone {
+        let result = if index.is_constraint || is_alone {
+            session.rebuild(index).await
+        } else {
             session.invalidate(index).await?;
-            return session.rebuild_concurrently(index).await;
-        }
-        match session.rebuild(index).await {
+            session.rebuild_concurrently(index).await
+        };
+        match result {
+            Ok(()) => {
+                self.rebuilt.insert(name);
+                Ok(())
+            }
             // This class is for violated constraints.
             Err(Error::Sql { state: Some(state), why, .. }) if state.starts_with("23") => {
                 let violation = format!("{why}; delete the duplicate rows, and run REINDEX");
                 self.violated.insert(key, violation.clone());
                 Err(Error::Unfit(violation))
             }
-            result => result,
+            Err(error) => Err(error),
         }
     }
 
@@ -150,4 +178,27 @@ impl Repair {
     pub(super) fn end(&mut self) {
         *self = Repair::default();
     }
+}
+
+fn is_locked(error: &Error) -> bool {
+    matches!(error, Error::Sql { state: Some(state), .. } if state == "55P03")
+}
+
+/// Only a client can end the prepared transaction that has locked the table. Clients must therefore be admitted, and the waiting
+/// rebuild keeps them off that table.
+async fn queue_rebuild(postgres: &Postgres, database: &str, index: &Index) -> Result<(), Error> {
+    tracing::warn!(
+        database,
+        index = index.name,
+        "statements on the table of this index wait for its rebuild; commit or roll back the transactions in pg_prepared_xacts"
+    );
+    let session = postgres.index_session(database, Vec::new()).await?;
+    let index = index.clone();
+    tokio::spawn(async move {
+        if let Err(error) = session.rebuild_when_unlocked(&index).await {
+            tracing::error!(%error, index = index.name, "an index may give wrong results");
+        }
+    });
+    tokio::time::sleep(QUEUING_TIME).await;
+    Ok(())
 }

@@ -92,6 +92,9 @@ impl FitnessWatch {
             self.examine(URGENT_TIMEOUT).await;
         }
         let is_unfit = !self.report().is_fit();
+        if self.has_other_collations() {
+            self.ctx.postgres.hold_subscriptions(true).await?;
+        }
         self.hold_clients(is_unfit).await?;
         if is_unfit {
             self.ctx.postgres.end_held_sessions(probe_deadline()).await?;
@@ -107,11 +110,19 @@ impl FitnessWatch {
     }
 
     async fn hold_clients(&self, holds: bool) -> Result<(), Error> {
+        if !holds {
+            self.ctx.postgres.hold_subscriptions(false).await?;
+        }
         self.ctx.postgres.hold_clients(holds).await?;
         if self.status.update(|status| std::mem::replace(&mut status.holds_clients, holds)) != holds {
             self.ctx.status.tell(Input::Found(Finding::HoldsClients(holds)));
         }
         Ok(())
+    }
+
+    fn has_other_collations(&self) -> bool {
+        let own = &self.examined.get().mismatches;
+        own.has_other_collations(&self.accepted(own))
     }
 
     fn has_examined(&self, postmaster: Option<i32>) -> bool {
@@ -176,7 +187,10 @@ impl FitnessWatch {
         let postmaster = self.ctx.postgres.postmaster_pid();
         let position = self.position();
         let circumstances = self.circumstances();
-        let examination = match self.ctx.postgres.examine_software(Scope::Queries, deadline(timeout)).await {
+        // A session in a template delays the primary's CREATE DATABASE, and the primary's libraries cannot change while it runs.
+        let is_settled = self.has_examined(postmaster) && self.examined.get().mismatches.changed().is_empty();
+        let scope = if is_settled && self.leads() { Scope::Queries } else { Scope::Templates };
+        let examination = match self.ctx.postgres.examine_software(scope, deadline(timeout)).await {
             Ok(examination) => examination,
             Err(error) => return tracing::debug!(%error, "could not examine the locales and libraries"),
         };
@@ -253,6 +267,8 @@ impl FitnessWatch {
     }
 
     async fn repair_each_server(self) {
+        // An earlier agent may have left the hold behind.
+        self.ctx.postgres.hold_subscriptions(false).await.unwrap_or_default();
         loop {
             let postmaster = self.examined.get().postmaster;
             let mut repair = Repair::default();
@@ -290,6 +306,8 @@ impl FitnessWatch {
             self.complete(repair, &own).await;
         } else if is_follower {
             self.presort(repair, &own).await;
+        } else {
+            return;
         }
         if !own.changed().is_empty() {
             *due = now() + BUSY_INTERVAL.max(now().since(began).times(REST_FACTOR));
@@ -343,11 +361,8 @@ impl FitnessWatch {
             return self.set_repair(converted.err().map(|error| error.to_string()).as_deref());
         }
         self.set_repair(Some("verifying the indexes of a changed collation"));
-        let work = async {
-            let mut all = Mismatches::default();
-            all.update(postgres.examine_software(Scope::Templates, deadline(EXAMINATION_TIMEOUT)).await?);
-            repair.complete(postgres, &all.changed()).await
-        };
+        let changed = own.changed();
+        let work = repair.complete(postgres, &changed);
         let problem =
             work.await.unwrap_or_else(|error| Some(format!("could not verify the indexes: {error}")));
         if let Some(problem) = &problem {

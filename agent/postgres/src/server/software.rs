@@ -20,12 +20,17 @@ SELECT coalesce(json_agg(json_build_array(datname, locale) ORDER BY place, datna
          WHERE datallowconn AND (NOT datistemplate OR {templates}) AND datconnlimit <> -2) AS ranked";
 
 /// Returns the [`Findings`] of one database. PostgreSQL 14 has no version for the default collation, so that of the collation with
-/// the same locale is used.
+/// the same locale is used. `pg_depend` omits built-in collations, such as `unicode`. Swedish stands for ICU, because its version
+/// includes that of the locale data.
 const EXAMINE: &str = r"
 DO $$ DECLARE item record; actual text; notes text[] := '{}'; missing text[] := '{}'; changed jsonb := '[]'; versions jsonb := '{}'; BEGIN
   FOR item IN
     SELECT oid, collname::text AS name, collversion AS recorded FROM pg_collation
      WHERE collprovider <> 'd' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND objid > 0)
+        OR CASE WHEN oid >= 10000 OR collversion IS NULL THEN false
+                WHEN collversion <> pg_collation_actual_version(oid) THEN
+                  oid IN (SELECT attcollation FROM pg_attribute UNION SELECT rngcollation FROM pg_range)
+                  OR EXISTS (SELECT FROM pg_index WHERE concat(indexprs, indpred) ~ (':inputcollids? (\(o )?(\d+ )*' || oid || '\M')) END
     UNION ALL
     SELECT NULL, coalesce(fields ->> 'datlocale', fields ->> 'daticulocale', datcollate), fields ->> 'datcollversion'
       FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = current_database()
@@ -64,7 +69,10 @@ DO $$ DECLARE item record; actual text; notes text[] := '{}'; missing text[] := 
                    unnest(ARRAY[probin] || ARRAY(SELECT directory || '/' || replace(probin, '$libdir/', '')
                             FROM string_to_table(current_setting('dynamic_library_path'), ':') AS directory)) AS path
         WHERE CASE WHEN name = 'PKGLIBDIR' THEN NOT (pg_stat_file(replace(path, '$libdir', setting) || suffix, true)).isdir END));
-  PERFORM set_config('primacy.software', json_build_object('notes', notes, 'missing', missing, 'changed', changed, 'versions', versions)::text, false);
+  SELECT 'ICU ' || pg_collation_actual_version(oid) || ', C library ' || coalesce((
+           SELECT pg_collation_actual_version(min(libc.oid)) FROM pg_collation AS libc WHERE collprovider = 'c' AND collversion IS NOT NULL), 'unknown')
+    INTO actual FROM pg_collation WHERE collname = 'sv-x-icu' AND oid < 16384;
+  PERFORM set_config('primacy.software', json_build_object('libraries', actual, 'notes', notes, 'missing', missing, 'changed', changed, 'versions', versions)::text, false);
 END $$;
 SELECT current_setting('primacy.software')";
 
@@ -86,6 +94,8 @@ pub struct Findings {
     pub missing: Vec<String>,
     /// The collations of which this host has another version.
     pub changed: Vec<Collation>,
+    /// The versions of this host's libraries for collations, if they are known.
+    pub libraries: Option<String>,
     /// The problems that change no query's result.
     notes: Vec<String>,
     versions: BTreeMap<String, String>,
@@ -142,7 +152,7 @@ impl Postgres {
     pub async fn check_software(&self, deadline: Instant) -> Result<SoftwareReport, Error> {
         let mut report = SoftwareReport::default();
         for (database, findings) in self.examine_software(Scope::Extensions, deadline).await? {
-            let Some(Findings { missing, changed, notes, versions }) = findings else {
+            let Some(Findings { missing, changed, notes, versions, .. }) = findings else {
                 report.unchecked.push(database);
                 continue;
             };

@@ -40,7 +40,13 @@ pub(crate) enum Repeat {
     Never,
     /// Never, and it may wait for locks until the deadline. The script is in UTF-8.
     Patient,
+    /// Like `Patient`, with [`OWNER_PATH`].
+    PatientWithOwnerPath,
 }
+
+/// Before PostgreSQL 17, the functions of an index can rely on the usual path. They run as the table's owner. No other statement may
+/// use this path, because any user can own an operator in it.
+pub(crate) const OWNER_PATH: &str = "SET search_path = \"$user\", public";
 
 /// The socket and the login of a session.
 pub(crate) struct SessionConfig {
@@ -136,8 +142,9 @@ impl Session {
         let result = match repeat {
             Repeat::Harmless => self.client.simple_query(&format!("{reset}; {script}")).await,
             Repeat::Frequent => self.run_prepared(&reset, script).await,
-            Repeat::Patient => {
-                let settings = format!("{reset}; SET lock_timeout = 0; SET client_encoding = UTF8");
+            Repeat::Patient | Repeat::PatientWithOwnerPath => {
+                let path = if matches!(repeat, Repeat::Patient) { "" } else { OWNER_PATH };
+                let settings = format!("{reset}; SET lock_timeout = 0; SET client_encoding = UTF8; {path}");
                 self.client.batch_execute(&settings).await.ok()?;
                 return Some(first_row(self.client.simple_query(script).await));
             }

@@ -44,7 +44,10 @@ fn reordered_collation(cluster: &Cluster) -> Result<()> {
     node.crash()?;
     node.start()?;
 
-    let conninfo = format!("host={} user=app dbname=postgres", node.host.address());
+    let conninfo = format!(
+        "host={} user=app dbname=postgres target_session_attrs=read-write options=-cclient_min_messages=error",
+        node.host.address()
+    );
     let lookups = [
         "SELECT count(*) FROM generate_series(1, 1000) n WHERE (SELECT true FROM names WHERE name = chr(228) || n)",
         "SELECT count(*) FROM names WHERE alias = chr(228) || '500'",
@@ -55,6 +58,7 @@ fn reordered_collation(cluster: &Cluster) -> Result<()> {
         Ok(true)
     })?;
     ensure!(answer == "1000\n1", "the indexes have found {answer}");
+    node.sql("ALTER ROLE postgres SET client_min_messages = error")?;
     let is_current =
         "SELECT collversion = pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'local'";
     node.wait_sql(is_current, "t")?;
@@ -106,9 +110,7 @@ fn corrupt_standby(cluster: &Cluster) -> Result<()> {
     damage_page(&damaged)?;
     damaged.cli(&["restart", "lab", &damaged.name(), "--force"])?.checked()?;
     wait_until("PostgreSQL reads the page", TIMEOUT, || {
-        Ok(damaged
-            .sql("SELECT count(*) FROM t")
-            .is_err_and(|error| error.to_string().contains("invalid page")))
+        Ok(damaged.try_run(&["psql", "-c", "SELECT count(*) FROM t"])?.text.contains("invalid page"))
     })?;
     wait_until("the standby gets no reads", TIMEOUT, || {
         Ok(primary.get("/cluster")?.text.contains("corrupt_pages"))

@@ -3,7 +3,7 @@
 use super::{DEFAULT_ID, Stage, record_stage};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use crate::sql::session::{Libraries, OWNER_PATH, Repeat, Session, session_config};
 use crate::util::quoting::literal;
 use serde::Deserialize;
 use std::time::Duration;
@@ -37,12 +37,14 @@ used AS (
          string_to_table(found[1], ' ') AS id)";
 
 /// Returns each [`Index`] that sorts by one of the collations `{ids}`: constraints first, and then by size. Some access methods and
-/// operator classes only hash or compare bytes. An invalid constraint, or an index that is being built, is the user's.
+/// operator classes only hash or compare bytes. An invalid constraint, or an index that is being built, is the user's. `pg_relation_size`
+/// would wait for the locks of prepared transactions.
 const AFFECTED: &str = "
 SELECT coalesce(json_agg(found ORDER BY NOT is_constraint, bytes), '[]') FROM (
   SELECT indexrelid::bigint AS oid, relfilenode::bigint AS file, indexrelid::regclass::text AS name,
          indisunique OR indisexclusion AS is_constraint, indisvalid AS is_valid, amname = 'btree' AS is_btree,
-         indexprs IS NOT NULL OR indpred IS NOT NULL AS is_computed, pg_relation_size(indexrelid) AS bytes,
+         indexprs IS NOT NULL OR indpred IS NOT NULL AS is_computed,
+         greatest(relpages * current_setting('block_size')::bigint, (pg_stat_file(pg_relation_filepath(indexrelid), true)).size) AS bytes,
          NOT indisvalid AND relname ~ '_cc(new|old)[0-9]*$' AS is_leftover
     FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid JOIN pg_am ON pg_am.oid = relam
    WHERE indexrelid IN (SELECT indexrelid FROM used WHERE id = ANY ('{ids}'::oid[]))
@@ -152,16 +154,15 @@ impl IndexSession {
         if !index.is_btree {
             return Ok(false);
         }
-        let check =
-            format!("SELECT pg_temp.check_index({}, {})", index.oid, index.is_computed || !index.is_valid);
-        // The statements are one transaction.
-        let script = if index.is_valid {
-            format!("{DEFINE_CHECK}; {check}")
-        } else {
-            format!("{DEFINE_CHECK}; {}; {check}; {}", set_valid(index, true), discard_plans(index))
-        };
-        match self.run("verify an index", &script, Repeat::Never).await {
-            Ok(_) => Ok(true),
+        let mut result = self.run_amcheck(index, index.is_computed || !index.is_valid).await;
+        // This class is for names that the index's functions do not find. The order can be checked without them.
+        let lacks_name =
+            matches!(&result, Err(Error::Sql { state: Some(state), .. }) if state.starts_with("42"));
+        if lacks_name && index.is_valid {
+            result = self.run_amcheck(index, false).await;
+        }
+        match result {
+            Ok(()) => Ok(true),
             // These classes are for corruption, a missing file, and an unsupported function.
             Err(Error::Sql { state: Some(state), why, .. })
                 if matches!(state.get(..2), Some("XX" | "58" | "0A")) =>
@@ -171,6 +172,18 @@ impl IndexSession {
             }
             Err(error) => Err(error),
         }
+    }
+
+    async fn run_amcheck(&self, index: &Index, reads_table: bool) -> Result<(), Error> {
+        let call = format!("SELECT pg_temp.check_index({}, {reads_table})", index.oid);
+        let check = format!("{OWNER_PATH}; {call}; RESET search_path");
+        // The statements are one transaction.
+        let script = if index.is_valid {
+            format!("{DEFINE_CHECK}; {check}")
+        } else {
+            format!("{DEFINE_CHECK}; {}; {check}; {}", set_valid(index, true), discard_plans(index))
+        };
+        self.run("verify an index", &script, Repeat::Never).await.map(drop)
     }
 
     /// Keeps queries from using an index that enforces no constraint.
@@ -187,8 +200,15 @@ impl IndexSession {
     /// # Errors
     /// If the table is in use for over a second, or its rows violate the constraint.
     pub async fn rebuild(&self, index: &Index) -> Result<(), Error> {
-        let body = format!("BEGIN EXECUTE 'REINDEX INDEX ' || {}::regclass; END", index.oid);
-        self.run("rebuild an index", &format!("DO {}", literal(&body)), Repeat::Never).await.map(drop)
+        self.run("rebuild an index", &rebuild_script(index), Repeat::Never).await.map(drop)
+    }
+
+    /// Like [`IndexSession::rebuild`], but waits for the table. All later statements on it wait too.
+    ///
+    /// # Errors
+    /// If its rows violate the constraint.
+    pub async fn rebuild_when_unlocked(&self, index: &Index) -> Result<(), Error> {
+        self.run("rebuild an index", &rebuild_script(index), Repeat::Patient).await.map(drop)
     }
 
     /// Rebuilds the index without blocking clients. That waits for all older transactions.
@@ -197,7 +217,7 @@ impl IndexSession {
     /// If the statement fails.
     pub async fn rebuild_concurrently(&self, index: &Index) -> Result<(), Error> {
         let statement = format!("REINDEX INDEX CONCURRENTLY {}", index.name);
-        self.run("rebuild an index", &statement, Repeat::Patient).await.map(drop)
+        self.run("rebuild an index", &statement, Repeat::PatientWithOwnerPath).await.map(drop)
     }
 
     /// Drops a [leftover](Index::is_leftover).
@@ -208,6 +228,23 @@ impl IndexSession {
         let statement = format!("DROP INDEX CONCURRENTLY IF EXISTS {}", index.name);
         self.run("drop an unfinished index", &statement, Repeat::Patient).await.map(drop)
     }
+}
+
+/// The lock on the table keeps queries off the index while `REINDEX` waits for earlier writers.
+fn rebuild_script(index: &Index) -> String {
+    let body = format!(
+        "DECLARE locking text; rebuilding text; BEGIN
+           SELECT CASE WHEN relkind = 'r' THEN 'LOCK TABLE ONLY ' || indrelid::regclass END, 'REINDEX INDEX ' || indexrelid::regclass
+             INTO STRICT locking, rebuilding FROM pg_index JOIN pg_class ON pg_class.oid = indrelid WHERE indexrelid = {};
+           IF locking IS NOT NULL THEN
+             EXECUTE locking;
+           END IF;
+           {OWNER_PATH};
+           EXECUTE rebuilding;
+         END",
+        index.oid
+    );
+    format!("DO {}", literal(&body))
 }
 
 fn set_valid(index: &Index, is_valid: bool) -> String {

@@ -6,7 +6,8 @@ use crate::sql::session::Repeat;
 
 /// Builds a query that scans the index `{oid}` and looks for a key that is out of order, and runs it if the planner obeys.
 ///
-/// The session is a superuser's, so an index that depends on a function, operator or type of a user is not evaluated. Objects that
+/// The session is a superuser's, so an index that depends on a function, operator or type of a user is not evaluated. Neither is one
+/// whose table has such an expression in another index, or any in its statistics, because the planner simplifies those. Objects that
 /// `initdb` has created have no row in `pg_depend`, or an OID below 16384.
 const CHECK: &str = r#"
 DO $$ DECLARE index oid := {oid}; scan text; plan text; is_sorted boolean; BEGIN
@@ -26,9 +27,15 @@ DO $$ DECLARE index oid := {oid}; scan text; plan text; is_sorted boolean; BEGIN
            SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = index AND refobjid >= 16384
               AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass, 'pg_opclass'::regclass))
      AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = index AND atttypid >= 16384)
+     AND NOT EXISTS (
+           SELECT FROM pg_index AS other JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = other.indexrelid
+            WHERE other.indrelid = pg_index.indrelid AND refobjid >= 16384
+              AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass))
+     AND NOT EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = indrelid AND stxexprs IS NOT NULL)
   HAVING count(*) > 0;
   IF scan IS NOT NULL THEN
     SET LOCAL enable_sort = off; SET LOCAL enable_incremental_sort = off; SET LOCAL enable_seqscan = off;
+    SET LOCAL constraint_exclusion = off;
     EXECUTE 'EXPLAIN (FORMAT JSON) ' || scan INTO plan;
     IF plan !~ '"Node Type": "(Incremental )?Sort"'
        AND strpos(plan, '"Index Name": ' || (SELECT to_json(relname) FROM pg_class WHERE oid = index)) > 0 THEN

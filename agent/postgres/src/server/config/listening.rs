@@ -59,6 +59,6 @@ impl Postgres {
     }
 }
 
-async fn write_if_changed(path: PathBuf, text: String) -> Result<(), Error> {
+pub(super) async fn write_if_changed(path: PathBuf, text: String) -> Result<(), Error> {
     if files::has_content(&path, &text) { Ok(()) } else { files::write(path, text.into_bytes()).await }
 }

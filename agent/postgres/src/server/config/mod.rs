@@ -4,6 +4,7 @@ pub(crate) mod conninfo;
 pub(crate) mod defaults;
 mod listening;
 pub(crate) mod sources;
+mod subscription_hold;
 pub(crate) mod sync_standbys;
 pub(crate) mod writer;
 

@@ -4,7 +4,8 @@ use crate::config::hba_source::ident_source;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{
-    BASE_CONF, BASE_IDENT, FULL_DISK_CONF, LISTEN_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF,
+    BASE_CONF, BASE_IDENT, FULL_DISK_CONF, HOLD_CONF, LISTEN_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF,
+    SYNC_CONF,
 };
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
@@ -106,6 +107,9 @@ impl Postgres {
             files::create_empty(self.setup().run_dir.clone(), vec![FULL_DISK_CONF.to_owned()]).await?;
         }
         self.write_listen_files().await?;
+        if !files::exists(&self.setup().run_dir.join(HOLD_CONF))? {
+            self.hold_subscriptions(false).await?;
+        }
         let main = self.setup().main_conf(config, &sockets, "", self.requested.is_primary());
         files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
@@ -228,7 +232,7 @@ impl Settings {
         for (name, value) in parameters {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
-        for optional in [SLOTS_CONF, PATHS_CONF, FULL_DISK_CONF, LISTEN_CONF] {
+        for optional in [SLOTS_CONF, PATHS_CONF, FULL_DISK_CONF, LISTEN_CONF, HOLD_CONF] {
             let path = quoted(&self.run_dir.join(optional).to_string_lossy());
             writeln!(text, "include_if_exists {path}").expect("writing to a string");
         }
