@@ -37,7 +37,7 @@ pub async fn check_data_version(settings: &Settings) -> anyhow::Result<PathBuf> 
 /// the passwords of the example file.
 pub fn check_keys(settings: &Settings, bootstraps: bool) -> anyhow::Result<()> {
     refuse(settings.unsupported.iter().filter(|key| bootstraps || key.prevents == Prevents::Joining))?;
-    if bootstraps { refuse(&published_passwords(settings)) } else { Ok(()) }
+    if bootstraps { refuse(published_passwords(settings)) } else { Ok(()) }
 }
 
 /// Describes each password that was copied from the example file or the manual.

@@ -107,7 +107,7 @@ async fn restart_in_order(
                 "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
             ));
         }
-        let response = request::post(&settings, address, "/restart", &body, response_timeout).await;
+        let response = request::post(settings, address, "/restart", &body, response_timeout).await;
         let answer = response.map_err(|error| Failure::request_failed(address, error))?;
         report(Answer { text: format!("{name}: {}", answer.text), ..answer })?;
         previous = (answer.outcome != Outcome::Skipped).then_some((name.as_str(), address));

@@ -106,7 +106,8 @@ impl Freshness {
     }
 
     fn replay(&mut self, replayed: Lsn) {
-        while let Some(note) = self.awaited.pop_front_if(|note| note.end <= replayed) {
+        let count = self.awaited.partition_point(|note| note.end <= replayed);
+        for note in self.awaited.drain(..count) {
             self.current_at = self.current_at.max(Some(note.at));
         }
     }

@@ -214,8 +214,9 @@ fn role_changes_refuse_no_connection(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// After an early failover the old primary runs until its long lease ends, and the proxy can still reach it.
+/// An old primary that cannot be suspended runs until its long lease ends, and the proxy can still reach it.
 fn sessions_on_a_deposed_primary_are_cut(cluster: &Cluster) -> Result<()> {
+    cluster.configure(json!({ "primacy": { "suspend_timeout": 0 } }));
     cluster.mode("quorum");
     cluster.dcs(json!({ "ttl": 30 }));
     let nodes = cluster.start::<3>()?;
