@@ -747,7 +747,7 @@ fn an_unknown_request_is_answered_as_unsupported() {
     agent.stream.write_all(b"{\"id\":7,\"version\":9,\"request\":{\"later\":{\"x\":1}}}\n").unwrap();
     let mut line = String::new();
     agent.reader.read_line(&mut line).unwrap();
-    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":4}}]}\n");
+    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":5}}]}\n");
     agent.request(Request::Status).unwrap();
 }
 

@@ -1,6 +1,7 @@
 //! Members whose servers would answer wrongly.
 
 use crate::host::*;
+use crate::switchover::target;
 use primacy_core::store::{Member, Record, Refusal};
 use primacy_core::{Event, Finding, Fitness, Input};
 
@@ -13,13 +14,7 @@ fn switchover(fitness: Fitness, to: Option<&str>, followers: &[(&str, u64)]) -> 
     let mut a = Host::primary_of(followers);
     publish(&mut a, "b", fitness);
     a.settle();
-    a.switchover(to);
-    a.settle();
-    if let Some(refusal) = a.store.switchover.as_ref().and_then(|request| request.refused) {
-        return Err(refusal);
-    }
-    let released = a.store.lease.as_ref().and_then(|lease| lease.released.clone());
-    Ok(released.and_then(|released| released.to).expect("a successor").to_string())
+    target(&mut a, to)
 }
 
 #[test]

@@ -152,7 +152,7 @@ fn switchover_needs_a_primary() {
 }
 
 /// The target that primary `a` selects for a switchover request, or its reason for refusing.
-fn target(a: &mut Host, to: Option<&str>) -> Result<String, Refusal> {
+pub(crate) fn target(a: &mut Host, to: Option<&str>) -> Result<String, Refusal> {
     a.write_watched([Record::Switchover(switchover_request(to))]);
     if a.op().is_none() && a.requests.is_empty() {
         // A lagging target has 5 s to catch up.

@@ -139,7 +139,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_clients_that_may_change_the_cluster_see_the_errors_of_programs() {
-        let open = failing("");
+        let open = failing("allowlist: 0.0.0.0/0");
         let closed = failing("authentication: {username: u, password: p}");
         let listed = failing("allowlist: 10.0.0.0/8");
         for path in ["/patroni", "/cluster", "/events?follow=false", "/health", "/ui/state"] {

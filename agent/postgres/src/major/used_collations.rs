@@ -22,9 +22,12 @@ collations AS (
    WHERE datname = current_database())
 SELECT coalesce(json_agg(found), '[]')
   FROM (SELECT name, provider = 'i' AS is_icu, locale, version, current_database() AS database,
-               id = 100 AS is_default, json_agg(indexrelid::regclass::text ORDER BY indexrelid::regclass::text) AS indexes,
-               coalesce(sum(pg_relation_size(indexrelid)) FILTER (WHERE indisunique OR indisexclusion), 0) AS unique_bytes
-          FROM collations JOIN used USING (id) JOIN pg_index USING (indexrelid) JOIN pg_class ON oid = indexrelid
+               id = 100 AS is_default,
+               json_agg(indexrelid::regclass::text ORDER BY indexrelid::regclass::text) AS indexes,
+               coalesce(sum(pg_relation_size(indexrelid)) FILTER (WHERE indisunique OR indisexclusion), 0)
+                 AS unique_bytes
+          FROM collations JOIN used USING (id) JOIN pg_index USING (indexrelid)
+          JOIN pg_class ON oid = indexrelid
          WHERE version IS NOT NULL AND provider IN ('c', 'i') AND relfilenode <> 0 AND relpersistence = 'p'
          GROUP BY id, name, provider, locale, version) AS found";
 
