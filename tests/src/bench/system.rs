@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Node, member_config};
 use crate::host::store;
 use crate::lab::{EtcdOptions, Lab, Options};
-use crate::network::{CLIENT, Host, NODES};
+use crate::network::{CLIENT, Host, NODES, SUBNET};
 use crate::patroni::install::Installation;
 use crate::system::command::capture;
 use crate::system::packages;
@@ -123,6 +123,8 @@ impl Setup<'_> {
         dcs["postgresql"] = json!({ "use_pg_rewind": true, "parameters": self.parameters() });
         let mut file = member_config::common(host, directory)?;
         file["namespace"] = "/service/".into();
+        // The client host acts as the operator.
+        file["restapi"]["allowlist"] = json!([SUBNET]);
         let (name, section) = store::section(store, &NODES, host);
         file[name] = section;
         file["bootstrap"] = json!({ "dcs": dcs, "initdb": [{ "encoding": "UTF8" }, { "locale": "C.UTF-8" }, "data-checksums"] });

@@ -180,6 +180,8 @@ name: {host}
 restapi:
   listen: {address}:8008
   connect_address: {address}:8008
+  # The client host acts as the operator.
+  allowlist: [{SUBNET}]
 {section}: {store}
 {managed}bootstrap:
   dcs:
