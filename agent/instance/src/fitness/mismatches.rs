@@ -30,6 +30,12 @@ impl Mismatches {
             .collect()
     }
 
+    /// The databases that have the function with which standbys verify indexes, or those that lack it.
+    pub(super) fn databases_with_standby_check(&self, has_check: bool) -> Vec<&str> {
+        let matching = self.0.iter().filter(|(_, findings)| findings.has_standby_check == Some(has_check));
+        matching.map(|(name, _)| name.as_str()).collect()
+    }
+
     /// Whether indexes are known to be unsafe, whoever has served them.
     pub(super) fn is_rebuilding(&self) -> bool {
         self.0.values().flat_map(|findings| &findings.changed).any(|it| it.is_at(Stage::Rebuilding))

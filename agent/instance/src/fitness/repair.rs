@@ -37,23 +37,34 @@ pub(super) struct Repair {
     violated: BTreeMap<Key, String>,
 }
 
+/// The result of [`Repair::presort`].
+#[derive(Default)]
+pub(super) struct Presorted {
+    /// The size of the constraints that would have to be verified before clients are admitted.
+    pub(super) unverified_bytes: u64,
+    /// A database lacks the function that the primary creates for this purpose.
+    pub(super) awaits_primary: bool,
+}
+
 impl Repair {
-    /// Reads the indexes on a standby. Returns the size of the constraints that would have to be verified before clients are admitted.
-    pub(super) async fn presort(&mut self, postgres: &Postgres, changed: &Changed) -> Result<u64, Error> {
-        let mut unverified_bytes = 0;
+    /// Verifies the indexes on a standby.
+    pub(super) async fn presort(&mut self, postgres: &Postgres, changed: &Changed) -> Result<Presorted, Error> {
+        let mut result = Presorted::default();
         for (database, collations) in changed {
             let session = postgres.index_session(database, collations.clone()).await?;
+            let has_check = session.has_standby_check().await?;
             for index in session.indexes().await? {
                 let key = (database.clone(), index.file);
-                if session.is_sorted(&index).await.unwrap_or(false) {
+                result.awaits_primary |= !has_check;
+                if has_check && session.is_sorted(&index).await {
                     self.presorted.insert(key);
                 } else {
                     self.presorted.remove(&key);
-                    unverified_bytes += if index.is_constraint { index.bytes } else { 0 };
+                    result.unverified_bytes += if index.is_constraint { index.bytes } else { 0 };
                 }
             }
         }
-        Ok(unverified_bytes)
+        Ok(result)
     }
 
     /// Makes the indexes safe to use while no client is admitted: constraints are repaired, and the others are invalidated. An index
@@ -178,6 +189,12 @@ impl Repair {
     pub(super) fn end(&mut self) {
         *self = Repair::default();
     }
+}
+
+/// Creates or drops the function with which standbys verify the indexes of `database`.
+pub(super) async fn set_standby_check(postgres: &Postgres, database: &str, is_needed: bool) -> Result<(), Error> {
+    let session = postgres.index_session(database, Vec::new()).await?;
+    if is_needed { session.create_standby_check().await } else { session.drop_standby_check().await }
 }
 
 fn is_locked(error: &Error) -> bool {

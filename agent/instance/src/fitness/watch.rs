@@ -1,7 +1,7 @@
 //! Examines the server at intervals, and decides when a primary admits clients.
 
 use super::mismatches::Mismatches;
-use super::repair::Repair;
+use super::repair::{Repair, set_standby_check};
 use crate::context::Context;
 use crate::timing::{RETRY_INTERVAL, probe_deadline};
 use primacy_core::instance::Instance;
@@ -302,32 +302,55 @@ impl FitnessWatch {
             return;
         }
         let began = now();
-        if leads {
+        let rest = if leads {
+            let has_provided = self.provide_standby_check(&own).await;
             self.complete(repair, &own).await;
+            (has_provided || !own.changed().is_empty()).then_some(BUSY_INTERVAL)
         } else if is_follower {
-            self.presort(repair, &own).await;
+            self.presort(repair, &own).await
         } else {
-            return;
-        }
-        if !own.changed().is_empty() {
-            *due = now() + BUSY_INTERVAL.max(now().since(began).times(REST_FACTOR));
+            None
+        };
+        if let Some(rest) = rest {
+            *due = now() + rest.max(now().since(began).times(REST_FACTOR));
         }
     }
 
-    /// A promotion ends this work, which would otherwise delay the new primary's.
-    async fn presort(&self, repair: &mut Repair, own: &Mismatches) {
+    /// Keeps the function for [`Repair::presort`] in the databases while a standby needs it. Returns whether there was work to do.
+    async fn provide_standby_check(&self, own: &Mismatches) -> bool {
+        let is_needed = self.circumstances().others.contains(&Fitness::OtherCollations);
+        let databases = own.databases_with_standby_check(!is_needed);
+        if databases.is_empty() {
+            return false;
+        }
+        for database in databases {
+            if let Err(error) = set_standby_check(&self.ctx.postgres, database, is_needed).await {
+                tracing::debug!(%error, database, "could not prepare the verification of indexes on standbys");
+            }
+        }
+        self.examine(EXAMINATION_TIMEOUT).await;
+        true
+    }
+
+    /// Returns the least time until it is repeated. A promotion ends this work, which would otherwise delay the new primary's.
+    async fn presort(&self, repair: &mut Repair, own: &Mismatches) -> Option<Span> {
         let changed = own.changed();
         if changed.is_empty() {
             repair.end();
         }
-        let unverified_bytes = tokio::select! {
-            bytes = repair.presort(&self.ctx.postgres, &changed) => bytes.unwrap_or_default(),
-            () = self.wake.notified() => return self.wake.notify_one(),
+        let presorted = tokio::select! {
+            presorted = repair.presort(&self.ctx.postgres, &changed) => presorted.unwrap_or_default(),
+            () = self.wake.notified() => {
+                self.wake.notify_one();
+                return None;
+            }
         };
         self.status.update(|status| {
-            status.unverified_bytes = unverified_bytes;
+            status.unverified_bytes = presorted.unverified_bytes;
             status.repair = None;
         });
+        let rest = if presorted.awaits_primary { Span::secs(0) } else { BUSY_INTERVAL };
+        (!changed.is_empty()).then_some(rest)
     }
 
     async fn admit_clients(&self, repair: &mut Repair, own: &Mismatches) {

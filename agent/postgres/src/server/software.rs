@@ -1,6 +1,6 @@
 //! Checks that this host has the locales, extensions and libraries that the databases use. Replication needs none of them.
 
-use super::collations::Collation;
+use super::collations::{Collation, STANDBY_CHECK};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::Sessions;
@@ -63,7 +63,7 @@ DO $$ DECLARE item record; actual text; notes text[] := '{}'; missing text[] := 
   END LOOP;
   missing := missing || ARRAY(
     SELECT format('the library %s is missing', probin)
-      FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS used
+      FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '' AND oid IS DISTINCT FROM to_regproc('{check}')) AS used
      WHERE NOT EXISTS (
        SELECT FROM pg_config, unnest(ARRAY['', '.so']) AS suffix,
                    unnest(ARRAY[probin] || ARRAY(SELECT directory || '/' || replace(probin, '$libdir/', '')
@@ -72,7 +72,8 @@ DO $$ DECLARE item record; actual text; notes text[] := '{}'; missing text[] := 
   SELECT 'ICU ' || pg_collation_actual_version(oid) || ', C library ' || coalesce((
            SELECT pg_collation_actual_version(min(libc.oid)) FROM pg_collation AS libc WHERE collprovider = 'c' AND collversion IS NOT NULL), 'unknown')
     INTO actual FROM pg_collation WHERE collname = 'sv-x-icu' AND oid < 16384;
-  PERFORM set_config('primacy.software', json_build_object('libraries', actual, 'notes', notes, 'missing', missing, 'changed', changed, 'versions', versions)::text, false);
+  PERFORM set_config('primacy.software', json_build_object('libraries', actual, 'notes', notes, 'missing', missing, 'changed', changed, 'versions', versions,
+    'has_standby_check', (SELECT to_regproc('{check}') IS NOT NULL FROM pg_database WHERE datname = current_database() AND NOT datistemplate))::text, false);
 END $$;
 SELECT current_setting('primacy.software')";
 
@@ -96,6 +97,8 @@ pub struct Findings {
     pub changed: Vec<Collation>,
     /// The versions of this host's libraries for collations, if they are known.
     pub libraries: Option<String>,
+    /// Whether it has the function with which standbys verify indexes; `None` for a template.
+    pub has_standby_check: Option<bool>,
     /// The problems that change no query's result.
     notes: Vec<String>,
     versions: BTreeMap<String, String>,
@@ -124,6 +127,7 @@ impl Postgres {
         let query = DATABASES.replace("{templates}", &(scope == Scope::Templates).to_string());
         let databases: Vec<(String, String)> = parse(&self.sql.value(WHAT, &query, deadline).await?)?;
         let script = EXAMINE.replace("{extensions}", &(scope == Scope::Extensions).to_string());
+        let script = script.replace("{check}", STANDBY_CHECK);
         let mut examination = Examination::new();
         for (database, locale) in databases {
             let findings = match self.examine_database(&database, &script, deadline).await {

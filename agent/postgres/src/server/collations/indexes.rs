@@ -54,9 +54,9 @@ SELECT coalesce(json_agg(found ORDER BY NOT is_constraint, bytes), '[]') FROM (
      AND (indisvalid OR relname ~ '_cc(new|old)[0-9]*$' OR indisready AND NOT indisunique AND NOT indisexclusion)
      AND (indisvalid OR indexrelid NOT IN (SELECT index_relid FROM pg_stat_progress_create_index WHERE index_relid IS NOT NULL))) AS found";
 
-/// Calls the library of `amcheck` without creating that extension in the user's database.
-const DEFINE_CHECK: &str = "CREATE OR REPLACE FUNCTION pg_temp.check_index(regclass, boolean) RETURNS void \
-                            AS '$libdir/amcheck', 'bt_index_check' LANGUAGE C STRICT";
+/// The definition of a function that calls the library of `amcheck`, so that the user's database needs no such extension.
+pub(super) const AMCHECK: &str =
+    "(regclass, boolean) RETURNS void AS '$libdir/amcheck', 'bt_index_check' LANGUAGE C STRICT";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,7 +81,7 @@ pub struct Index {
     pub is_leftover: bool,
     pub(super) is_btree: bool,
     /// It has an expression or a predicate, whose values can have changed too.
-    is_computed: bool,
+    pub(super) is_computed: bool,
 }
 
 /// A session in a database with changed collations.
@@ -177,11 +177,12 @@ impl IndexSession {
     async fn run_amcheck(&self, index: &Index, reads_table: bool) -> Result<(), Error> {
         let call = format!("SELECT pg_temp.check_index({}, {reads_table})", index.oid);
         let check = format!("{OWNER_PATH}; {call}; RESET search_path");
+        let define = format!("CREATE OR REPLACE FUNCTION pg_temp.check_index{AMCHECK}");
         // The statements are one transaction.
         let script = if index.is_valid {
-            format!("{DEFINE_CHECK}; {check}")
+            format!("{define}; {check}")
         } else {
-            format!("{DEFINE_CHECK}; {}; {check}; {}", set_valid(index, true), discard_plans(index))
+            format!("{define}; {}; {check}; {}", set_valid(index, true), discard_plans(index))
         };
         self.run("verify an index", &script, Repeat::Never).await.map(drop)
     }

@@ -9,6 +9,7 @@ mod upgrade_list;
 
 pub(crate) use indexes::INDEX_COLLATIONS;
 pub use indexes::{Index, IndexSession};
+pub(crate) use standby_check::STANDBY_CHECK;
 
 use crate::util::quoting::literal;
 use serde::Deserialize;

@@ -1,61 +1,56 @@
-//! Compares neighbouring keys of an index on a standby, where no function can be created to call `amcheck`.
+//! Verifies indexes on a standby, which cannot create a function to call `amcheck`. The primary creates one for it.
+//!
+//! A query on the table would not do: the planner evaluates the expressions of its indexes with the session's privileges, whereas
+//! `amcheck` evaluates them as the table's owner.
 
-use super::indexes::{Index, IndexSession};
+use super::indexes::{AMCHECK, Index, IndexSession};
 use crate::error::Error;
-use crate::sql::session::Repeat;
+use crate::sql::session::{OWNER_PATH, Repeat};
 
-/// Builds a query that scans the index `{oid}` and looks for a key that is out of order, and runs it if the planner obeys.
-///
-/// The session is a superuser's, so an index that depends on a function, operator or type of a user is not evaluated. Neither is one
-/// whose table has such an expression in another index, or any in its statistics, because the planner simplifies those. Objects that
-/// `initdb` has created have no row in `pg_depend`, or an OID below 16384.
-const CHECK: &str = r#"
-DO $$ DECLARE index oid := {oid}; scan text; plan text; is_sorted boolean; BEGIN
-  SELECT format('SELECT NOT EXISTS (SELECT FROM (SELECT %s FROM ONLY %s WHERE %s WINDOW w AS (ORDER BY %s) OFFSET 0) AS keys WHERE CASE %s END)',
-           string_agg(format('%1$s AS k%2$s, lag(%1$s) OVER w AS p%2$s', key, n), ', ' ORDER BY n),
-           min(indrelid::regclass::text), coalesce(min(pg_get_expr(indpred, indrelid)), 'true'),
-           string_agg(concat(key, CASE WHEN is_descending THEN ' DESC' END,
-                             CASE WHEN indoption[n - 1] & 2 = 2 THEN ' NULLS FIRST' ELSE ' NULLS LAST' END), ', ' ORDER BY n),
-           string_agg(format('WHEN p%1$s IS DISTINCT FROM k%1$s THEN p%1$s %2$s k%1$s', n,
-                             CASE WHEN is_descending THEN '<' ELSE '>' END), ' ' ORDER BY n))
-    INTO scan
-    FROM pg_index, generate_series(1, indnkeyatts) AS n,
-         LATERAL (SELECT indoption[n - 1] & 1 = 1 AS is_descending,
-                         concat('(', pg_get_indexdef(index, n, false), ')',
-                                ' COLLATE ' || nullif(indcollation[n - 1], 0)::regcollation) AS key) AS part
-   WHERE indexrelid = index AND NOT EXISTS (
-           SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = index AND refobjid >= 16384
-              AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass, 'pg_opclass'::regclass))
-     AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = index AND atttypid >= 16384)
-     AND NOT EXISTS (
-           SELECT FROM pg_index AS other JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = other.indexrelid
-            WHERE other.indrelid = pg_index.indrelid AND refobjid >= 16384
-              AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass))
-     AND NOT EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = indrelid AND stxexprs IS NOT NULL)
-  HAVING count(*) > 0;
-  IF scan IS NOT NULL THEN
-    SET LOCAL enable_sort = off; SET LOCAL enable_incremental_sort = off; SET LOCAL enable_seqscan = off;
-    SET LOCAL constraint_exclusion = off;
-    EXECUTE 'EXPLAIN (FORMAT JSON) ' || scan INTO plan;
-    IF plan !~ '"Node Type": "(Incremental )?Sort"'
-       AND strpos(plan, '"Index Name": ' || (SELECT to_json(relname) FROM pg_class WHERE oid = index)) > 0 THEN
-      EXECUTE scan INTO is_sorted;
-    END IF;
-  END IF;
-  PERFORM set_config('primacy.is_sorted', coalesce(is_sorted, false)::text, false);
-END $$;
-SELECT current_setting('primacy.is_sorted')"#;
+/// `pg_dump` and `pg_upgrade` leave this schema out, and only superusers can create objects in it.
+pub(crate) const STANDBY_CHECK: &str = "information_schema.primacy_check_index";
+
+/// Event triggers would pass the statements on to subscribers.
+const WITHOUT_TRIGGERS: &str = "SET LOCAL session_replication_role = replica";
 
 impl IndexSession {
-    /// Whether the keys of all visible rows are known to be in this host's order. This only reads.
+    /// Creates the function for the standbys in this database of a primary.
     ///
     /// # Errors
-    /// If the query fails, as when it conflicts with recovery.
-    pub async fn is_sorted(&self, index: &Index) -> Result<bool, Error> {
+    /// If `amcheck` is not installed.
+    pub async fn create_standby_check(&self) -> Result<(), Error> {
+        let script = format!(
+            "{WITHOUT_TRIGGERS}; CREATE OR REPLACE FUNCTION {STANDBY_CHECK}{AMCHECK}; \
+             REVOKE ALL ON FUNCTION {STANDBY_CHECK} FROM PUBLIC"
+        );
+        self.run("create the function that verifies indexes", &script, Repeat::Never).await.map(drop)
+    }
+
+    /// Drops that function.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn drop_standby_check(&self) -> Result<(), Error> {
+        let script = format!("{WITHOUT_TRIGGERS}; DROP FUNCTION IF EXISTS {STANDBY_CHECK}");
+        self.run("drop the function that verifies indexes", &script, Repeat::Never).await.map(drop)
+    }
+
+    /// Whether that function has reached this standby.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn has_standby_check(&self) -> Result<bool, Error> {
+        let query = format!("SELECT to_regproc('{STANDBY_CHECK}') IS NOT NULL");
+        Ok(self.run("find the function that verifies indexes", &query, Repeat::Never).await? == "t")
+    }
+
+    /// Whether the index is known to be in this host's order. This only reads.
+    pub async fn is_sorted(&self, index: &Index) -> bool {
         if !index.is_btree || !index.is_valid {
-            return Ok(false);
+            return false;
         }
-        let script = CHECK.replace("{oid}", &index.oid.to_string());
-        Ok(self.run("check the order of an index", &script, Repeat::Never).await? == "true")
+        let call = format!("SELECT {STANDBY_CHECK}({}, {})", index.oid, index.is_computed);
+        let script = format!("{OWNER_PATH}; {call}; RESET search_path");
+        self.run("verify an index", &script, Repeat::Never).await.is_ok()
     }
 }
