@@ -5,6 +5,8 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use miniz_oxide::deflate::{CompressionLevel, compress_to_vec};
+use miniz_oxide::inflate::decompress_to_vec;
 use primacy_member::settings::Section;
 use primacy_member::settings::backup::original_stanza;
 use primacy_postgres::names::ACCEPTED_AT;
@@ -15,6 +17,10 @@ use std::collections::BTreeMap;
 
 /// The key of the annotation that has a backup's [`Origin`].
 const ANNOTATION: &str = "primacy";
+/// The most bytes of its value. Linux limits an environment variable to 128 KiB.
+const ANNOTATION_MAX: usize = 120 << 10;
+/// Begins a value whose JSON is compressed.
+const COMPRESSED: &str = "deflate.";
 /// The status codes of `pgbackrest info` for a stanza that exists, and for one that does not.
 const PRESENT: [u64; 2] = [0, 2];
 const ABSENT: [u64; 2] = [1, 3];
@@ -92,9 +98,23 @@ pub(super) struct History {
 
 impl Origin {
     /// The environment variable with which pgBackRest annotates a backup. Other users can read command lines.
-    pub(super) fn variable(&self) -> (&'static str, String) {
+    /// `None` if the configuration is too large for that.
+    pub(super) fn variable(&self) -> Option<(&'static str, String)> {
         let json = primacy_os::format::encode(self).expect("an origin is a JSON object");
-        ("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={}", BASE64_URL_SAFE_NO_PAD.encode(json)))
+        let mut value = BASE64_URL_SAFE_NO_PAD.encode(&json);
+        if value.len() > ANNOTATION_MAX {
+            let compressed = compress_to_vec(json.as_ref(), CompressionLevel::BestCompression as u8);
+            value = COMPRESSED.to_owned() + &BASE64_URL_SAFE_NO_PAD.encode(compressed);
+        }
+        (value.len() <= ANNOTATION_MAX).then(|| ("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={value}")))
+    }
+
+    fn parse(annotation: &str) -> Option<Origin> {
+        let json = match annotation.strip_prefix(COMPRESSED) {
+            Some(text) => decompress_to_vec(&BASE64_URL_SAFE_NO_PAD.decode(text).ok()?).ok()?,
+            None => BASE64_URL_SAFE_NO_PAD.decode(annotation).ok()?,
+        };
+        primacy_os::format::decode(&json).ok()
     }
 }
 
@@ -102,8 +122,6 @@ impl BackupSet {
     /// `None` for a backup of a stopped server, which has no WAL position.
     fn parse(entry: &Value) -> Option<BackupSet> {
         let text = |pointer: &str| entry.pointer(pointer)?.as_str();
-        let annotation =
-            entry["annotation"][ANNOTATION].as_str().and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
         Some(BackupSet {
             label: text("/label")?.to_owned(),
             kind: text("/type")?.to_owned(),
@@ -115,7 +133,7 @@ impl BackupSet {
             bytes: entry["info"]["size"].as_u64()?,
             stored_bytes: entry["info"]["repository"]["delta"].as_u64()?,
             has_page_errors: entry["error"] == true,
-            origin: annotation.and_then(|json| primacy_os::format::decode(&json).ok()),
+            origin: entry["annotation"][ANNOTATION].as_str().and_then(Origin::parse),
             start_segment: text("/archive/start")?.to_owned(),
         })
     }
@@ -359,7 +377,7 @@ mod tests {
                 "archive": {"start": "000000030000000000000006"},
                 "lsn": {"start": "0/18000028", "stop": "0/18000100"},
                 "info": {"size": 9, "repository": {"delta": 1}},
-                "annotation": {"primacy": origin.variable().1.strip_prefix("primacy=")},
+                "annotation": {"primacy": origin.variable().expect("it is small").1.strip_prefix("primacy=")},
             })
         };
         let databases =
@@ -369,6 +387,18 @@ mod tests {
         assert_eq!((stanza.system, &*stanza.archive_id, stanza.backups.len()), (6, "17-2", 1));
         assert_eq!((stanza.backups[0].timeline, stanza.segment_size()), (3, 64 << 20));
         assert_eq!(stanza.backups[0].origin, Some(origin));
+    }
+
+    #[test]
+    fn a_large_configuration_is_compressed_or_left_out() {
+        let with_lines = |count: u64| {
+            let lines: Vec<_> = (0..count).map(|n| format!("hostssl db_{n} app_{n} all cert")).collect();
+            Origin { dynamic: Section::from_iter([("pg_hba".to_owned(), json!(lines))]), ..Origin::default() }
+        };
+        let large = with_lines(10_000);
+        let (_, variable) = large.variable().expect("it fits");
+        assert_eq!(variable.strip_prefix("primacy=").and_then(Origin::parse), Some(large));
+        assert!(with_lines(40_000).variable().is_none());
     }
 
     #[test]

@@ -41,6 +41,17 @@ fn history_path(copy: &Copy, timeline: u32) -> PathBuf {
     copy.data().join(format!("pg_wal/{timeline:08X}.history"))
 }
 
+/// The end of the WAL that a copy has replayed before it began `timeline`.
+pub(super) fn fork(copy: &Copy, timeline: u32) -> anyhow::Result<Position> {
+    let path = history_path(copy, timeline);
+    let history = text_files::read(&path)?;
+    let last = history.trim_end().lines().last().unwrap_or_default();
+    let mut fields = last.split('\t');
+    let fork = fields.next().and_then(|it| it.parse().ok()).zip(fields.next().and_then(parse_lsn));
+    let (parent, lsn) = fork.with_context(|| format!("{} has no switch point", path.display()))?;
+    Ok(Position { epoch: Epoch(parent), lsn: Lsn(lsn) })
+}
+
 /// Describes a copy that has begun `timeline`.
 pub(super) fn describe(
     copy: &Copy,
@@ -48,18 +59,14 @@ pub(super) fn describe(
     system: u64,
     timeline: u32,
 ) -> anyhow::Result<Origin> {
+    let fork = fork(copy, timeline)?;
     let path = history_path(copy, timeline);
     let history = text_files::read(&path)?;
-    let last = history.trim_end().lines().last().unwrap_or_default();
-    let mut fields = last.split('\t');
-    let fork = fields.next().and_then(|it| it.parse().ok()).zip(fields.next().and_then(parse_lsn));
-    let (parent, lsn) = fork.with_context(|| format!("{} has no switch point", path.display()))?;
     // The cluster commits after that end, so the choice of a timeline for a later restore must see a recovery
     // here.
     if let Some(start) = history.trim_end().strip_suffix(NO_TARGET) {
         text_files::replace(&path, &format!("{start}at the end of the archive\n"), text_files::PRIVATE)?;
     }
-    let fork = Position { epoch: Epoch(parent), lsn: Lsn(lsn) };
     Ok(Origin { system, timeline, fork, last_commit: None, tablespaces: places(copy, tablespaces) })
 }
 

@@ -50,8 +50,9 @@ pub(super) async fn run(
 ) -> anyhow::Result<Result<(), String>> {
     let name = command.as_std().get_program().display().to_string();
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut running =
-        Running(child.with_context(|| format!("could not run {name}; install it on this host"))?);
+    let is_missing = child.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
+    let remedy = if is_missing { "; install it on this host" } else { "" };
+    let mut running = Running(child.with_context(|| format!("could not run {name}{remedy}"))?);
     let mut errors = std::collections::VecDeque::new();
     let keep = |line: &str| {
         errors.push_back(line.to_owned());

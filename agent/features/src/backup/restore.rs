@@ -1,5 +1,6 @@
 //! Restores a copy beside the running cluster, for `primacy restore` and for verifications.
 
+mod newest;
 mod source;
 
 use super::catalog::{Archive, Stanza};
@@ -13,6 +14,7 @@ use super::secrets::Secrets;
 use super::target::{Target, time_text};
 use super::{Progress, origin, process};
 use anyhow::{Context as _, bail, ensure};
+use newest::{Newest, Unarchived};
 use primacy_member::settings::Settings;
 use primacy_member::settings::backup::{Backup, strict_restore_command};
 use primacy_postgres::{EndCheck, User, Version, programs, superuser_options};
@@ -85,6 +87,8 @@ struct Source {
     bin_dir: PathBuf,
     /// The timeline of its cluster, if that is known.
     timeline: Option<u32>,
+    /// What a restore to the cluster's newest commit must reach.
+    newest: Option<Newest>,
 }
 
 /// What a copy's server is to replay.
@@ -144,9 +148,7 @@ impl<'a> Site<'a> {
     /// # Errors
     /// If the target is not reached.
     pub async fn restore(&self, target: &Target) -> anyhow::Result<Restored> {
-        let is_own =
-            self.settings.backup.as_ref().is_some_and(|own| own.location() == self.tool.backup.location());
-        let mark = if is_own { self.mark_or_warn().await } else { None };
+        let mark = if self.reads_own_stanza() { self.mark_or_warn(target).await } else { None };
         if let Target::Time(time) = target {
             let now = mark.map_or_else(jiff::Timestamp::now, |mark| mark.time);
             ensure!(
@@ -222,9 +224,19 @@ impl<'a> Site<'a> {
             .with_context(|| format!("{leader} has created no restore point"))
     }
 
-    async fn mark_or_warn(&self) -> Option<Mark> {
+    fn reads_own_stanza(&self) -> bool {
+        self.settings.backup.as_ref().is_some_and(|own| own.location() == self.tool.backup.location())
+    }
+
+    /// Whether the copy must have every commit of the cluster.
+    fn needs_newest(&self, target: &Target) -> bool {
+        *target == Target::Latest && self.timeline.is_none() && self.reads_own_stanza()
+    }
+
+    async fn mark_or_warn(&self, target: &Target) -> Option<Mark> {
         let error = match self.mark().await {
             Ok(mark) => return Some(mark),
+            Err(_) if self.needs_newest(target) && !self.contents.members.is_empty() => return None,
             Err(error) => error,
         };
         (self.progress)(&format!(
@@ -236,7 +248,7 @@ impl<'a> Site<'a> {
     }
 
     async fn plan(&self, copy: &Copy, source: &Source, target: &Target) -> anyhow::Result<Plan> {
-        let Source { stanza, archive, bin_dir, timeline } = source;
+        let Source { stanza, archive, bin_dir, timeline, .. } = source;
         let selection = Selection { timeline: self.timeline, backup: self.label.clone() };
         let lineage = Lineage::select(archive, &stanza.backups, *timeline, target, &selection)?;
         let Target::Name(name) = target else { return lineage.plan(target) };
@@ -257,6 +269,7 @@ impl<'a> Site<'a> {
             archive: self.archive(&stanza, mark).await?,
             bin_dir: self.programs_for(&stanza).await?,
             timeline: mark.map(|mark| mark.point.timeline),
+            newest: if self.needs_newest(target) { self.newest(mark).await } else { None },
             stanza,
         };
         let mut plan = self.plan(copy, &source, target).await?;
@@ -287,6 +300,8 @@ impl<'a> Site<'a> {
     ) -> anyhow::Result<Recovered> {
         let Source { stanza, archive, bin_dir, .. } = source;
         let data = copy.data();
+        let unarchived = self.needs_newest(target).then(|| self.unarchived(source, plan));
+        unarchived.iter().try_for_each(Unarchived::check_available)?;
         let files = Files {
             labels: &plan.labels,
             timeline: plan.followed_timeline(),
@@ -294,6 +309,11 @@ impl<'a> Site<'a> {
             copy_dir: Some(&copy.dir),
         };
         let backup = self.tool.restore_files(&files, self.progress).await?;
+        if let Some(unarchived) = &unarchived
+            && unarchived.add_to(&data)? > 0
+        {
+            (self.progress)("added the WAL of this member that is not archived");
+        }
 
         let highest_used = archive.histories.keys().copied().fold(self.used, u32::max);
         let timeline = origin::skip_timelines(copy, plan, highest_used)?;
@@ -310,6 +330,9 @@ impl<'a> Site<'a> {
         let server = copy.start(&programs::path(bin_dir, "postgres"), &[])?;
         let replay = Replay { target, range: &plan.range, label: &backup.label, check: &check };
         let server = self.await_promotion(copy, server, &replay).await?;
+        if let Some(unarchived) = &unarchived {
+            unarchived.check_reached(origin::fork(copy, timeline)?.lsn.0)?;
+        }
         Ok(Recovered {
             backup,
             followed: plan.timeline,

@@ -14,7 +14,7 @@ pub enum Target {
     Lsn(u64),
     /// At the newest restore point with this name.
     Name(String),
-    /// At the end of the archive.
+    /// At the end of the archive, or of the WAL that the members have beyond that.
     Latest,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Target {
             Target::Time(time) => write!(f, "{}", time.strftime("%Y-%m-%d %H:%M:%S%.f+00")),
             Target::Lsn(lsn) => write!(f, "LSN {}", format_lsn(*lsn)),
             Target::Name(name) => write!(f, "restore point {name:?}"),
-            Target::Latest => f.write_str("the end of the archive"),
+            Target::Latest => f.write_str("the end of the WAL"),
         }
     }
 }

@@ -124,3 +124,14 @@ pub(crate) fn stalled_store(cluster: &Cluster) -> Result<()> {
     primary.sh("pkill -CONT pgbackrest")?;
     backup.wait(TIMEOUT)?.checked().map(drop)
 }
+
+/// The annotation with the dynamic configuration is too large for an argument or an environment variable.
+pub(super) fn large_configuration(cluster: &Cluster) -> Result<()> {
+    let (_, [node]) = fixture::start(cluster)?;
+    Repository::directory(cluster)?.set_up(&node, &[])?.checked()?;
+    let lines = "seq -f '  - tenants system_user_%04.0f a_tenant_with_a_name_of_some_length' 3000";
+    node.sh(&format!("{{ printf 'postgresql:\\n  pg_ident:\\n'; {lines}; }} > change.yml"))?;
+    node.cli(&["edit-config", "--force", "--quiet", "--apply", "change.yml"])?.checked()?;
+    node.wait_sql("SELECT size > 150000 FROM pg_stat_file('pg_ident.conf')", "t")?;
+    node.cli(&["backup", "run"])?.checked().map(drop)
+}

@@ -14,6 +14,7 @@ mod recovery;
 mod released;
 mod retention;
 mod speed;
+mod unarchived_wal;
 mod unreadable;
 mod watching;
 mod whole_cluster;
@@ -42,6 +43,8 @@ pub(crate) const CASES: &[Case] = &[
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
     Case::full("backup-damaged-wal", |cluster| run(cluster, damaged_wal::recoveries)),
+    Case::full("backup-unarchived-wal", |cluster| run(cluster, unarchived_wal::newest_commit)),
+    Case::full("backup-large-configuration", |cluster| run(cluster, changes::large_configuration)),
     Case::full("backup-damaged-backup", |cluster| run(cluster, damaged_backup::fall_back)),
     Case::full("backup-page-errors", |cluster| run(cluster, damaged_backup::page_errors)),
     Case::full("backup-ended", |cluster| run(cluster, damaged_backup::after_end)),

@@ -56,10 +56,11 @@ impl StanzaChange {
             return Some(StanzaChange::Create);
         }
         let newest = state.taken.last()?;
-        if state.report.repository_error.is_none() && newest.origin != Some(origin(context)) {
-            return Some(StanzaChange::Annotate { label: newest.label.clone() });
+        let origin = origin(context);
+        if state.report.repository_error.is_some() || newest.origin.as_ref() == Some(&origin) {
+            return None;
         }
-        None
+        Some(StanzaChange::Annotate { label: newest.label.clone() })
     }
 }
 
@@ -130,9 +131,16 @@ impl Work {
         let tool = self.context.tool();
         let command = match change {
             StanzaChange::Create => tool.command(&["stanza-create", BRIEF]),
+            StanzaChange::Annotate { .. } if origin(&self.context).variable().is_none() => {
+                tracing::warn!(
+                    "the dynamic configuration is too large to be stored with the backups; save the output \
+                     of `primacy show-config`, because `init --from-backup` would use an earlier one"
+                );
+                return self.context.send(Event::ChangeFailed);
+            }
             StanzaChange::Annotate { label } => {
                 let mut command = tool.command(&["annotate", BRIEF, "--set", &label]);
-                command.envs([origin(&self.context).variable()]);
+                command.envs(origin(&self.context).variable());
                 command
             }
         };
@@ -275,7 +283,7 @@ impl Work {
 
     async fn copy_files(&self, tool: &PgBackRest, kind: &str) -> anyhow::Result<()> {
         let mut command = tool.command(&["backup", "--type", kind, "--no-expire-auto"]);
-        command.envs([origin(&self.context).variable()]);
+        command.envs(origin(&self.context).variable());
         let newest = self.taken.last().map(|backup| backup.label.as_str());
         command.env("TZ", labels::time_zone(newest, seconds()));
         if let Err(error) = tool.transfer(command, "copying files", &|step| self.report_progress(step)).await
