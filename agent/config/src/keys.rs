@@ -240,6 +240,7 @@ sections! {
         pub Text: pause_reason, synchronous_cross_site = "prefer_remote";
         pub Count: max_timelines_history = 0;
         pub Lenient.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
+        pub Flag: manage_synchronized_standby_slots;
         Ignored: check_timeline, primary_race_backoff;
     }
 
@@ -250,6 +251,7 @@ sections! {
         pub Flag: warm_standbys = false;
         pub Count: warm_rate_mb = 32;
         pub OptionalBackup: backup;
+        pub Flag: expendable_unlogged_tables = false;
     }
 
     struct Backup {

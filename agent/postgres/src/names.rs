@@ -35,6 +35,13 @@ pub const BASE_CONF: &str = "postgresql.base.conf";
 pub(crate) const BASE_IDENT: &str = "pg_ident.base.conf";
 /// Lists the replication slots that the agent manages.
 pub(crate) const MANAGED_SLOTS: &str = "primacy.slots.json";
+/// Lists the consumers' slots that the standbys copy although the configuration does not name them.
+pub(crate) const UNLISTED_SLOTS: &str = "primacy.unlisted-slots.json";
+/// In `base` and in the version directory of each tablespace: links to the files of unlogged relations, while their former primary
+/// is in recovery. PostgreSQL's programs and backup tools do not copy a directory whose name begins like this.
+pub(crate) const KEPT_UNLOGGED: &str = "pgsql_tmp_primacy";
+/// Names the shutdown checkpoint to which those files belong, for as long as a promotion may use them.
+pub(crate) const UNLOGGED_CHECKPOINT: &str = "primacy.unlogged";
 /// Marks a new cluster whose `post_bootstrap` script has not been started.
 pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
 /// Marks a cluster whose `post_bootstrap` script was started and has not finished.

@@ -521,6 +521,10 @@ pub(crate) struct SwitchoverArgs {
     /// Do not ask for confirmation, and abort the transactions through PgBouncer that outlast drain_timeout
     #[arg(long)]
     pub force: bool,
+    /// Do not ask for confirmation, and switch over even if that empties unlogged tables or loses replication
+    /// slots
+    #[arg(long)]
+    pub accept_loss: bool,
 }
 
 /// The arguments of `flush`.
@@ -727,7 +731,7 @@ pub(crate) struct UpgradePostgresArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
-    /// Like --force, and also accept the loss of what the upgrade does not keep, such as unlogged tables and logical slots
+    /// Like --force, and also accept the loss of what the upgrade does not keep, such as logical slots
     #[arg(long)]
     pub accept_loss: bool,
 }

@@ -8,6 +8,7 @@ use super::switchover::report;
 use super::terminal::confirm_loss;
 use primacy_features::command::preconditions::ForcedFailover;
 use primacy_features::command::request;
+use primacy_features::switchover::losses::COPY_WAIT;
 use primacy_member::http::{Answer, Outcome};
 use primacy_member::settings::{STORE, Settings};
 use primacy_store::peer::contact::{Contact, Contacts};
@@ -92,8 +93,9 @@ async fn request(
     consent: bool,
 ) -> Result<Answer, Failure> {
     let address = endpoint(contents, name)?;
-    let body = json!({"candidate": name, "consent": consent, "exclude": args.exclude}).to_string();
-    let response = request::post(settings, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
+    let body = json!({"candidate": name, "consent": consent, "exclude": args.exclude, "accept_loss": args.accept_loss});
+    let limit = RESPONSE_TIMEOUT + COPY_WAIT;
+    let response = request::post(settings, &address, "/failover", &body.to_string(), limit).await;
     response.map_err(|error| Failure::request_failed(&address, error))
 }
 

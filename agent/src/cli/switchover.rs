@@ -5,13 +5,12 @@ use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
 use super::survey;
 use super::terminal::{confirm, notify, print_line, printable};
-use futures_util::future::join_all;
 use primacy_api::doctor::collect::software::switchover_warnings;
 use primacy_core::store::Target;
 use primacy_features::command::request;
 use primacy_features::pooler::protocol::KeyState;
 use primacy_features::pooler::running_poolers;
-use primacy_features::switchover::unreplicated;
+use primacy_features::switchover::losses::COPY_WAIT;
 use primacy_member::http::{self, Answer, Outcome};
 use primacy_member::settings::Settings;
 use primacy_member::settings::{Endpoint, Rest};
@@ -66,35 +65,37 @@ pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
         }
     };
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
-    let (is_cut_off, (), (), warnings) = tokio::join!(
+    let (is_cut_off, (), warnings) = tokio::join!(
         is_in_failsafe(&contents, &settings.rest, &leader),
-        warn_of_losses(&contents, &settings.rest, &leader, &target),
         warn_of_poolers(&contents, &settings.rest),
         switchover_warnings(&contents, &settings.rest, &leader, &target)
     );
     for warning in warnings {
         notify(&printable(&format!("warning: {warning}")));
     }
-    confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
+    confirm(args.force || args.accept_loss, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
     let body = json!({"leader": leader, "candidate": args.candidate, "site": args.site,
-        "scheduled_at": at, "keep_transactions": !args.force});
+        "scheduled_at": at, "keep_transactions": !args.force, "accept_loss": args.accept_loss});
     let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
-    let limit = if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };
+    let limit = COPY_WAIT + if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };
     let body = body.to_string();
     tokio::select! {
         result = post(&addresses, &settings, &body, limit) => result,
-        never = explain_wait(), if !args.force => match never {},
+        never = explain_wait(args.force) => match never {},
     }
 }
 
-async fn explain_wait() -> Infallible {
+async fn explain_wait(is_forced: bool) -> Infallible {
     sleep(USUAL_DURATION).await;
-    notify(
-        "still waiting; long transactions through PgBouncer can delay the switchover by 30 s. Ctrl-C cancels it only during that \
-         delay, so check `primacy list` afterwards",
-    );
+    notify("still waiting; copying a new replication slot to the standbys can delay the switchover by 30 s");
+    if !is_forced {
+        notify(
+            "so can long transactions through PgBouncer. Ctrl-C cancels the switchover only while it waits for those, so \
+             check `primacy list` afterwards",
+        );
+    }
     std::future::pending().await
 }
 
@@ -114,36 +115,6 @@ async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<Membe
 
 async fn is_in_failsafe(contents: &Contents, rest: &Rest, leader: &str) -> bool {
     status_of(contents, rest, leader).await.is_some_and(|status| status.failsafe_mode_is_active)
-}
-
-/// Prints what the primary has and the candidate, or any standby that can be promoted, lacks.
-async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, to: &Target) {
-    let status = async |name: &str| status_of(contents, rest, name).await;
-    let unchecked = |what: &str, name: &str| {
-        notify(&printable(&format!(
-            "warning: could not check which {what} the switchover loses, because the status of {name} is unavailable; \
-             `primacy doctor` also lists them"
-        )));
-    };
-    let Some(primary) = status(leader).await else {
-        return unchecked("replication slots and unlogged tables", leader);
-    };
-    let mut names = Vec::new();
-    if !primary.logical_slots.is_empty() {
-        let members = contents.members.iter().filter(|(name, key)| sites::is_among(to, name, key));
-        names.extend(members.map(|(name, _)| name.as_str()).filter(|name| *name != leader));
-    }
-    let standbys = join_all(names.into_iter().map(async |name| (name, status(name).await))).await;
-    standbys
-        .iter()
-        .filter(|(_, status)| status.is_none())
-        .for_each(|(name, _)| unchecked("logical slots", name));
-    let answering = standbys.iter().filter_map(|(name, status)| Some((*name, status.as_ref()?)));
-    let candidates: Vec<_> =
-        answering.filter(|(_, it)| it.tags.get("nofailover") != Some(&json!(true))).collect();
-    for warning in unreplicated::describe(&primary, &candidates) {
-        notify(&printable(&format!("warning: {warning}")));
-    }
 }
 
 /// `primacy flush switchover`.

@@ -172,7 +172,7 @@ async fn run_member(
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
     let agent = AgentReloader::new(source, config, dynamic, targets, status.clone());
     spawn_reloaders(agent, postgres, signals.hangup, &directory);
-    spawn_permanent(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
+    spawn_permanent(shut_down_on(signals.shutdown, handles.clone()));
 
     announce_start(&settings);
     let channels =

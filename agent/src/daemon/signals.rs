@@ -1,8 +1,10 @@
 //! Signal handling: `SIGTERM` and `SIGINT` shut the agent down, and `SIGHUP` reloads the configuration.
 
 use anyhow::Context as _;
+use primacy_core::store::Target;
 use primacy_core::{Command, Input};
-use primacy_member::status::StatusHandle;
+use primacy_features::handles::Handles;
+use primacy_features::switchover::losses::LossCheck;
 use primacy_os::systemd;
 use primacy_store::peer::contact::Port;
 use primacy_store::records::directory::{Directory, Member};
@@ -40,7 +42,8 @@ impl Signals {
 }
 
 /// Asks the node for a clean shutdown. Repeated signals do not make it faster.
-pub(super) async fn shut_down_on(mut signals: ShutdownSignals, status: StatusHandle, directory: Directory) {
+pub(super) async fn shut_down_on(mut signals: ShutdownSignals, agent: Handles) {
+    let Handles { settings, status, directory, .. } = agent;
     let mut running = BTreeMap::new();
     loop {
         let name = tokio::select! {
@@ -54,6 +57,13 @@ pub(super) async fn shut_down_on(mut signals: ShutdownSignals, status: StatusHan
         };
         tracing::info!("received {name}; shutting down");
         systemd::notify_stopping();
+        let check = LossCheck {
+            settings: &settings.get(),
+            status: &status,
+            directory: &directory,
+            to: &Target::Best,
+        };
+        check.before_handover().await;
         running = directory.get().members.clone();
         running.retain(|_, member| ["running", "starting", "restarting"].contains(&member.state.as_str()));
         status.tell(running_members(&running));

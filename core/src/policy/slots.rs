@@ -9,6 +9,7 @@ mod model;
 pub mod placement;
 pub mod restart;
 pub mod unknown;
+pub mod unlisted;
 
 use crate::protocol::view::View;
 use crate::types::{Name, Span, Time};

@@ -63,6 +63,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("rejoin", instance::rejoin::CASES),
     ("restore", instance::restore::CASES),
     ("slot-copies", instance::slot_copies::CASES),
+    ("planned-losses", instance::planned_losses::CASES),
     ("slots", instance::slots::CASES),
     ("standby-cluster", instance::standby_cluster::CASES),
     ("storage", instance::storage::CASES),

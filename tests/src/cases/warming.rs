@@ -66,6 +66,7 @@ fn wait_warm(node: &Node, table: &str, seconds: u64) -> Result<()> {
 fn warm_standbys(cluster: &Cluster) -> Result<()> {
     cluster.parameters(json!({"shared_buffers": "128MB", "autovacuum": "off", "log_statement": "ddl"}));
     cluster.parameters(json!({"allow_in_place_tablespaces": "on"}));
+    cluster.dcs(json!({"primacy": {"expendable_unlogged_tables": true}}));
     cluster.nodes::<3>()[2].configure(json!({"tags": {"nofailover": true}}));
     let [first, second, excluded] = cluster.start()?;
     fill(&first)?;

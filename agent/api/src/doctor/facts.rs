@@ -53,6 +53,8 @@ pub struct Facts {
 pub struct ClusterConfig {
     /// Whether commits wait for a standby.
     pub is_synchronous: bool,
+    /// `primacy.expendable_unlogged_tables` is set.
+    pub expendable_unlogged_tables: bool,
     /// Set in maintenance mode: its end time and its reason, where given.
     pub maintenance: Option<(Option<String>, Option<String>)>,
     /// The `ttl` in effect.

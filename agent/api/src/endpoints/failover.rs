@@ -10,7 +10,7 @@ use primacy_core::output::Reply;
 use primacy_core::store::Target;
 use primacy_core::{Command, Node, Position};
 use primacy_features::command::preconditions::ForcedFailover;
-use primacy_features::switchover::execution::{Requested, execute};
+use primacy_features::switchover::execution::{Request, Requested, execute};
 use primacy_member::http::{Answer, Outcome};
 use primacy_store::peer::contact::Contacts;
 use primacy_store::records::addresses;
@@ -46,8 +46,9 @@ pub(crate) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         let requested = Requested::Failover { with_reason: fields.0.contains_key("consent") };
         let settings = api.settings.get();
         let to = Target::Member(candidate.as_str().into());
-        let answer =
-            execute(&settings, &api.status, &api.directory, &api.poolers, leader.as_deref(), &to, requested);
+        let accepts_loss = fields.flag("accept_loss")?;
+        let request = Request { leader: leader.as_deref(), to: &to, requested, accepts_loss };
+        let answer = execute(&settings, &api.status, &api.directory, &api.poolers, request);
         return Ok(answer.await.into());
     }
     if candidate != api.settings.get().name.as_str() {

@@ -7,13 +7,15 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
 use primacy_core::store::Target;
-use primacy_features::switchover::execution::{Requested, current_leader, execute};
+use primacy_features::switchover::execution::{Request, Requested, current_leader, execute};
+use primacy_features::switchover::losses::EXAMINATION_TIMEOUT;
 use primacy_features::switchover::patient::PatientSwitchover;
 use primacy_member::http::{Answer, Outcome};
 use primacy_member::settings::STORE;
 use primacy_store::records::directory::Directory;
 use primacy_store::records::{sites, switchover};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 /// The parsed request body.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,6 +23,7 @@ pub(crate) struct SwitchoverRequest {
     leader: String,
     to: Target,
     at: Option<Timestamp>,
+    accepts_loss: bool,
 }
 
 impl SwitchoverRequest {
@@ -68,7 +71,7 @@ pub(crate) async fn run(api: &Api, body: &[u8]) -> ApiResult {
         ));
     }
     let store = api.connect_to_store()?;
-    match switchover::schedule(&store, &request.leader, &request.to, at).await {
+    match switchover::schedule(&store, &request.leader, &request.to, at, request.accepts_loss).await {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) if error.may_be_applied() => {
             let text = "Switchover status unknown: it may have been scheduled; check GET /cluster";
@@ -89,17 +92,38 @@ async fn run_now(
     let Api { status, directory, poolers, .. } = &api;
     let settings = &api.settings.get();
     let to = &request.to;
+    let accepts_loss = request.accepts_loss;
     match api.postgres.clone() {
         Some(postgres) if keeps_transactions => {
             let runtime = &api.runtime;
-            PatientSwitchover { settings, status, directory, poolers, postgres, runtime, to, client }
-                .run()
-                .await
+            PatientSwitchover {
+                settings,
+                status,
+                directory,
+                poolers,
+                postgres,
+                runtime,
+                to,
+                accepts_loss,
+                client,
+            }
+            .run()
+            .await
         }
         Some(_) | None => {
-            execute(settings, status, directory, poolers, Some(&request.leader), to, Requested::Switchover)
-                .await
+            let leader = Some(request.leader.as_str());
+            let request = Request { leader, to, requested: Requested::Switchover, accepts_loss };
+            execute(settings, status, directory, poolers, request).await
         }
+    }
+}
+
+/// `GET /losses`: what a switchover from this leader would lose.
+pub(crate) async fn losses(State(api): State<Api>) -> ApiResponse {
+    match timeout(EXAMINATION_TIMEOUT, api.status.losses.examine()).await {
+        Ok(Ok(losses)) => ApiResponse::json(StatusCode::OK, &serde_json::json!(losses)),
+        Ok(Err(why)) => ApiResponse::unavailable(why),
+        Err(_) => ApiResponse::unavailable("PostgreSQL does not answer"),
     }
 }
 
@@ -134,7 +158,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<SwitchoverRequest, ApiResponse> {
         return Err(ApiResponse::bad_request("Switchover target and source are the same"));
     }
     let to = switchover::target(candidate.as_deref(), body.text("site").as_deref());
-    Ok(SwitchoverRequest { leader, to, at })
+    Ok(SwitchoverRequest { leader, to, at, accepts_loss: body.flag("accept_loss")? })
 }
 
 /// Rejects a request that the cached member keys already show to be impossible. The messages are Patroni's.
@@ -177,6 +201,7 @@ mod tests {
     fn request_must_name_the_leader() {
         let request = |leader: &str, candidate: Option<&str>| SwitchoverRequest {
             leader: leader.to_owned(),
+            accepts_loss: false,
             to: switchover::target(candidate, None),
             at: None,
         };

@@ -92,6 +92,9 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::REBUILD_SECONDS, (rebuild > 0).then_some(rebuild));
     key.set(field::WAITS, snapshot.local_wait());
     key.set(field::LOGICAL_SLOTS, logical_slots);
+    key.set(field::UNLISTED_SLOTS, Some(snapshot.unlisted_slots.names()).filter(|names| !names.is_empty()));
+    let has_unlogged = snapshot.unreplicated.as_ref().is_some_and(|found| !found.unlogged_tables.is_empty());
+    key.set_flag(field::HAS_UNLOGGED_TABLES, has_unlogged);
     key.set(field::ARCHIVE, snapshot.archive.clone());
     if let Some(node) = snapshot.node.as_ref().filter(|node| node.is_primary(now)) {
         key.set_flag(field::ARCHIVER_HELD, snapshot.archiver_opened != node.view().epoch());

@@ -3,6 +3,7 @@
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
+use primacy_core::policy::slots::unlisted::SlotAges;
 use primacy_core::{Input, Name, Node, Span};
 use primacy_member::host::clock::{IDLE_TICK, now, tick};
 use primacy_member::status::StatusHandle;
@@ -21,17 +22,20 @@ const WARNING_INTERVAL: Span = Span::secs(600);
 /// Runs until the agent exits.
 pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
     let mut restarts = CopyRestarts::default();
+    let mut ages = SlotAges::default();
     let mut postponed = None;
     let mut warned = None;
     loop {
         let has_slots = !status.logical_slots.get().is_empty();
         tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;
+        ages.observe(now(), &status.unlisted_slots.get());
         let wanted = {
             let slots = status.logical_slots.get();
             if !slots.is_empty() && slots.values().all(|health| *health == SlotHealth::Ready) {
                 restarts.copies_work();
             }
-            slots.values().any(|health| *health == SlotHealth::AwaitsRestart) && status.node_is(may_restart)
+            let mut waiting = slots.iter().filter(|(_, health)| **health == SlotHealth::AwaitsRestart);
+            waiting.any(|(name, _)| ages.justifies_restart(now(), name)) && status.node_is(may_restart)
         };
         let others = if wanted { other_standbys(&me, &directory) } else { Vec::new() };
         let must_wait =

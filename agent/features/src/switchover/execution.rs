@@ -3,6 +3,7 @@
 //! A scheduled switchover is stored in Patroni's `failover` key. `patronictl` also writes that key, without a time, when it
 //! cannot reach an agent. The primary deletes the key before it starts the switchover, so a request runs at most once.
 
+use super::losses::LossCheck;
 use crate::handles::Handles;
 use crate::pooler::drain::Poolers;
 use crate::pooler::precheck;
@@ -53,21 +54,41 @@ pub fn current_leader(status: &StatusHandle, directory: &Directory) -> Option<St
     keyed.or_else(|| status.node()?.failsafe_leader(now()).map(Name::to_string))
 }
 
-/// Runs a switchover now. `leader` is the leader that the request names, if any.
+/// A switchover that is to run now.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// The leader that it names, if any.
+    pub leader: Option<&'a str>,
+    pub to: &'a Target,
+    pub requested: Requested,
+    /// It may lose slots and the rows of unlogged tables.
+    pub accepts_loss: bool,
+}
+
+/// Runs a switchover now.
 pub async fn execute(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
     poolers: &Poolers,
-    leader: Option<&str>,
-    to: &Target,
-    requested: Requested,
+    request: Request<'_>,
 ) -> Answer {
-    if let Err(refusal) = prepare(settings, status, directory, poolers, to, requested).await {
-        return refusal;
-    }
+    let Request { leader, to, requested, .. } = request;
+    let loss = match prepare(settings, status, directory, poolers, request).await {
+        Ok(loss) => loss,
+        Err(refusal) => return refusal,
+    };
     let reply = status.command(command(directory, to, None)).await;
-    conclude(status, directory, leader, to, requested, reply).await
+    with_loss(conclude(status, directory, leader, to, requested, reply).await, loss)
+}
+
+/// Adds the accepted `loss` to the answer of a switchover that has happened.
+pub(super) fn with_loss(mut answer: Answer, loss: Option<String>) -> Answer {
+    if let Some(loss) = loss.filter(|_| answer.outcome == Outcome::Done) {
+        tracing::warn!("{loss}");
+        answer.text += &format!("\n{loss}");
+    }
+    answer
 }
 
 /// The request for the core.
@@ -81,15 +102,16 @@ pub(super) fn command(directory: &Directory, to: &Target, drain_limit: Option<Sp
     Command::Switchover { to: to.clone(), drain_limit, streaming }
 }
 
-/// Checks the preconditions that the core does not know, and lets the candidate warm its cache.
+/// Checks the preconditions that the core does not know, and lets the candidate warm its cache. Returns the loss that
+/// the operator has accepted, if any.
 pub(super) async fn prepare(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
     poolers: &Poolers,
-    to: &Target,
-    requested: Requested,
-) -> Result<(), Answer> {
+    request: Request<'_>,
+) -> Result<Option<String>, Answer> {
+    let Request { to, requested, accepts_loss, .. } = request;
     if let Target::Site { site } = to {
         let checked = sites::require_members(&directory.get(), site);
         checked.map_err(|why| Answer::new(StatusCode::PRECONDITION_FAILED, why))?;
@@ -104,10 +126,11 @@ pub(super) async fn prepare(
     if requested == Requested::Switchover {
         crate::warming::before_switchover(settings, status, directory, to).await;
     }
+    let loss = LossCheck { settings, status, directory, to }.before_switchover(accepts_loss).await;
     if current_leader(status, directory) != before {
         return Err(leader_changed());
     }
-    Ok(())
+    loss.map_err(|reason| requested.impossible(&reason))
 }
 
 pub(super) fn leader_changed() -> Answer {
@@ -273,9 +296,9 @@ impl SwitchoverScheduler {
             Decision::Run | Decision::Wait => {
                 let leader = Some(self.me.as_str());
                 let to = request.target();
-                execute(&settings.get(), status, directory, &self.poolers, leader, &to, Requested::Switchover)
-                    .await
-                    .text
+                let accepts_loss = request.accepts_loss;
+                let due = Request { leader, to: &to, requested: Requested::Switchover, accepts_loss };
+                execute(&settings.get(), status, directory, &self.poolers, due).await.text
             }
         };
         report(status, &format!("{request}: {outcome}"));
@@ -347,7 +370,7 @@ mod tests {
             directory: Directory::default(),
         };
         let scheduler = SwitchoverScheduler { agent, me: "a".into(), poolers: Poolers::default() };
-        switchover::schedule(&client, "a", &Target::Member("b".into()), Timestamp::now())
+        switchover::schedule(&client, "a", &Target::Member("b".into()), Timestamp::now(), false)
             .await
             .expect("written");
         let request = switchover::read(&client).await.expect("a response");

@@ -1,8 +1,10 @@
 //! A switchover that aborts no transaction of a pooler. [`Patience`] decides how often and for how long it is tried.
 
 use super::execution::{
-    ABORTS_TRANSACTIONS, Requested, command, conclude, current_leader, leader_changed, prepare,
+    ABORTS_TRANSACTIONS, Request, Requested, command, conclude, current_leader, leader_changed, prepare,
+    with_loss,
 };
+use super::losses::LossCheck;
 use crate::pooler::drain::Poolers;
 use primacy_core::Time;
 use primacy_core::output::Reply;
@@ -37,18 +39,23 @@ pub struct PatientSwitchover<'a> {
     /// The runtime on which `postgres` must be queried.
     pub runtime: &'a Handle,
     pub to: &'a Target,
+    /// It may lose slots and the rows of unlogged tables.
+    pub accepts_loss: bool,
     /// Closed when the client has disconnected. No further attempt begins then.
     pub client: watch::Sender<()>,
 }
 
 impl PatientSwitchover<'_> {
     pub async fn run(&self) -> Answer {
-        let PatientSwitchover { settings, status, directory, poolers, to, .. } = *self;
+        let PatientSwitchover { settings, status, directory, poolers, to, accepts_loss, .. } = *self;
         let leader = current_leader(status, directory);
         let leader = leader.as_deref();
-        if let Err(refusal) = prepare(settings, status, directory, poolers, to, Requested::Switchover).await {
-            return refusal;
-        }
+        let requested = Requested::Switchover;
+        let request = Request { leader, to, requested, accepts_loss };
+        let mut loss = match prepare(settings, status, directory, poolers, request).await {
+            Ok(loss) => loss,
+            Err(refusal) => return refusal,
+        };
         // Only the leader's agent can see when the transactions end.
         let mut patience =
             if leader == Some(settings.name.as_str()) { Patience::NEW } else { Patience::LAST };
@@ -59,7 +66,9 @@ impl PatientSwitchover<'_> {
             let request = command(directory, to, Some(patience.drain_limit()));
             let pids = match status.command(request).await {
                 Some(Reply::Postponed(pids)) => pids,
-                reply => return conclude(status, directory, leader, to, Requested::Switchover, reply).await,
+                reply => {
+                    return with_loss(conclude(status, directory, leader, to, requested, reply).await, loss);
+                }
             };
             if leader != Some(settings.name.as_str()) {
                 return refusal(&[]);
@@ -69,6 +78,12 @@ impl PatientSwitchover<'_> {
             if until.is_none() || !open.is_empty() || self.client.is_closed() {
                 return refusal(&open);
             }
+            // Those transactions may have filled an unlogged table.
+            let check = LossCheck { settings, status, directory, to };
+            loss = match check.before_switchover(accepts_loss).await {
+                Ok(loss) => loss,
+                Err(reason) => return requested.impossible(&reason),
+            };
         }
     }
 

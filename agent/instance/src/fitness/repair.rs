@@ -48,7 +48,11 @@ pub(super) struct Presorted {
 
 impl Repair {
     /// Verifies the indexes on a standby.
-    pub(super) async fn presort(&mut self, postgres: &Postgres, changed: &Changed) -> Result<Presorted, Error> {
+    pub(super) async fn presort(
+        &mut self,
+        postgres: &Postgres,
+        changed: &Changed,
+    ) -> Result<Presorted, Error> {
         let mut result = Presorted::default();
         for (database, collations) in changed {
             let session = postgres.index_session(database, collations.clone()).await?;
@@ -192,7 +196,11 @@ impl Repair {
 }
 
 /// Creates or drops the function with which standbys verify the indexes of `database`.
-pub(super) async fn set_standby_check(postgres: &Postgres, database: &str, is_needed: bool) -> Result<(), Error> {
+pub(super) async fn set_standby_check(
+    postgres: &Postgres,
+    database: &str,
+    is_needed: bool,
+) -> Result<(), Error> {
     let session = postgres.index_session(database, Vec::new()).await?;
     if is_needed { session.create_standby_check().await } else { session.drop_standby_check().await }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn examine(ctx: &Context, inquiry: Inquiry) -> Result<Answer, E
             Answer::ReplayBytes(end.lsn.0.saturating_sub(ctx.postgres.redo_lsn(by).await?))
         }
         Question::Inventory(quorum, end) => {
-            let standbys = ask_standbys(ctx, &quorum, deadline(STANDBY_TIMEOUT)).await;
+            let standbys = ask_standbys(ctx, quorum.members.keys(), deadline(STANDBY_TIMEOUT)).await;
             let mut known = inventory(ctx, &consumers_slots(ctx)?, &standbys);
             // A standby may have received only a part of a record, so the search starts at the end of a replayed one.
             let surviving = known.surviving_end(&quorum);
@@ -67,8 +67,10 @@ async fn complete_standbys(ctx: &Context, quorum: &Quorum, end: Position, known:
     let complete: Vec<Name> = join_all(behind.map(send)).await.into_iter().flatten().collect();
     while !complete.is_empty() && known.loss(quorum).is_some() && Instant::now() < by {
         sleep(RETRY_INTERVAL).await;
-        let standbys =
-            ask_standbys(ctx, quorum, by).await.into_iter().filter(|(name, _)| complete.contains(name));
+        let standbys = ask_standbys(ctx, quorum.members.keys(), by)
+            .await
+            .into_iter()
+            .filter(|(name, _)| complete.contains(name));
         known.flushed.extend(standbys.map(|(name, list)| (name, Lsn(list.received.max(list.replayed)))));
     }
 }

@@ -26,15 +26,18 @@ use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
 use primacy_core::role::{DemotionReason, Role};
 use primacy_core::{DataDirId, Node, Span};
-use primacy_member::host::clock::{instant, now, sleep};
+use primacy_member::host::clock::{deadline, instant, now, sleep};
 use primacy_os::files;
-use primacy_postgres::{Instant, SyncStandbys, Upstream, names};
+use primacy_postgres::{Instant, Postgres, SyncStandbys, Upstream, names};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// The part of a stop's timeout that is reserved for killing the processes that have not exited.
 const KILL_RESERVE: Span = Span::secs(1);
+
+/// The time limit for rebuilding the indexes of unlogged tables after a promotion.
+const UNLOGGED_TIMEOUT: Span = Span::secs(86_400);
 
 /// Performs one operation at a time.
 pub(crate) struct Executor {
@@ -278,7 +281,11 @@ impl Executor {
         hooks::pre_promote(ctx, &self.guard, operation).await?;
         self.slots.before_promotion().await;
         self.fitness.before_clients().await.map_err(failure)?;
+        let keeps_unlogged = postgres.keeps_unlogged();
         postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
+        if keeps_unlogged {
+            tokio::spawn(settle_unlogged(postgres.clone()));
+        }
         self.follower.clear_source();
         self.slots.after_promotion(&self.monitor.last()).await;
         if let Err(error) = bootstrap::forget_logical_slots(ctx, postgres.brief_deadline(by)).await {
@@ -357,6 +364,20 @@ impl Executor {
         self.ctx
             .with_node(|node| copied::lacks_identity(node.view(), me, state))
             .unwrap_or(state.copy == DataDirId(0))
+    }
+}
+
+/// Completes a promotion that has kept the unlogged tables.
+async fn settle_unlogged(postgres: Postgres) {
+    if postgres.keeps_unlogged() {
+        tracing::error!(
+            "the unlogged tables are empty; remove recovery_end_command with ALTER SYSTEM RESET to keep them"
+        );
+    }
+    let by = deadline(UNLOGGED_TIMEOUT);
+    let (discarded, rebuilt) = tokio::join!(postgres.discard_unlogged(), postgres.rebuild_unlogged_gist(by));
+    if let Err(error) = discarded.and(rebuilt) {
+        tracing::error!(%error, "could not finish the work on unlogged tables; run REINDEX for those with a GiST index");
     }
 }
 

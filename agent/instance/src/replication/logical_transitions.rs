@@ -19,7 +19,7 @@ const TIMEOUT: Span = Span::secs(10);
 pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> Result<(), Error> {
     let postgres = &ctx.postgres;
     let health = topic.set(Default::default());
-    let leader = ctx.with_node(live_leader).flatten().and_then(|name| ctx.upstream(&name).ok());
+    let leader = leader_to_copy(ctx);
     for name in plan.logical.keys().filter(|name| postgres.has_slot_on_disk(name)) {
         postgres.set_slot_synced(name, !plan.cascaded).await?;
     }
@@ -43,11 +43,18 @@ pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> 
         () = leader_lost => return Ok(()),
     };
     for (name, copy) in copies {
-        postgres.manage_slots(&BTreeSet::from([name.to_owned()])).await?;
+        if !plan.unlisted.contains(name) {
+            postgres.manage_slots(&BTreeSet::from([name.to_owned()])).await?;
+        }
         postgres.install_slot(copy, !plan.cascaded).await?;
         tracing::info!(slot = name, "copied a logical slot from the leader");
     }
     postgres.discard_staged_wal(deadline(TIMEOUT)).await
+}
+
+/// The server from which a stopped standby can copy slots.
+pub(super) fn leader_to_copy(ctx: &Context) -> Option<Upstream> {
+    ctx.with_node(live_leader).flatten().and_then(|name| ctx.upstream(&name).ok())
 }
 
 /// The leader, if it is another member, is alive, and has this member's data in its history.
@@ -68,14 +75,7 @@ fn live_leader(node: &Node) -> Option<Name> {
 async fn remove_unwanted(ctx: &Context, plan: &Plan) -> Result<(), Error> {
     let settings = ctx.settings();
     for name in ctx.postgres.managed_slots()?.iter().filter(|name| !plan.logical.contains_key(*name)) {
-        // The database and the plugin are unknown here, so only an entry that differs otherwise is known not to match.
-        let slot = IdleSlot { name, decoding: Some(("", "")), ..IdleSlot::default() };
-        let mut patterns = settings.slots.ignored.clone();
-        for pattern in &mut patterns {
-            pattern.database = None;
-            pattern.plugin = None;
-        }
-        if !slot.is_ignored(&patterns) {
+        if !IdleSlot::may_be_ignored(name, true, &settings.slots.ignored) {
             ctx.postgres.remove_logical_slot(name).await?;
         }
     }
@@ -126,7 +126,8 @@ pub(super) async fn after_promotion(ctx: &Context, topic: &Health) -> Result<(),
     // PostgreSQL synchronizes the users' failover slots, but does nothing for a consumer that is ahead of the copy.
     let synced = local.slots.iter().filter(|slot| slot.synced && !slot.invalidated);
     let mut confirmed = synced.filter_map(|slot| slot.confirmed_lsn.map(Lsn)).max();
-    for name in settings.slots.logical.keys() {
+    let unlisted = ctx.status.unlisted_slots.get();
+    for name in settings.slots.logical.keys().chain(unlisted.logical.keys()) {
         let Some(copy) = logical(&local, name).filter(|copy| !copy.invalidated) else { continue };
         if !survives_promotion(&copy, fork) {
             tracing::error!(

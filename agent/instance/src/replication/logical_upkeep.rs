@@ -1,4 +1,4 @@
-//! One round of upkeep for the permanent logical slots: the originals on a primary, and the copies on a standby.
+//! One round of upkeep for the logical slots: the originals on a primary, and the copies on a standby.
 
 use super::slot_plan::Plan;
 use super::slot_upkeep::{Findings, Server, as_idle};
@@ -112,6 +112,10 @@ impl LogicalUpkeep {
         recorded.retain(|name| ctx.settings().slots.logical.contains_key(name));
         let mut stored = before;
         for (name, wanted) in &plan.logical {
+            if plan.unlisted.contains(name) {
+                publish(topic, name, SlotHealth::Ready);
+                continue;
+            }
             let memory = self.slots.entry(name.clone()).or_default();
             let slot = logical(&found.local, name);
             let past = match (recorded.contains(name), memory.seen) {
@@ -172,7 +176,7 @@ impl LogicalUpkeep {
             let copy = logical(&found.local, name);
             let Some(original) = original(ctx, on_leader, name, wanted) else {
                 memory.check = CopyCheck::default();
-                // The copy is kept, because it may be the last one.
+                // The copy of a permanent slot is kept, because it may be the last one.
                 publish(
                     topic,
                     name,
@@ -461,7 +465,7 @@ async fn two_phase_lsns(
 /// The configured slots that exist here with the configured database and plugin. No other slot of that name is ever dropped.
 fn own_slots(plan: &Plan, local: &SlotList) -> BTreeSet<String> {
     let exists = |(name, wanted): &(&String, &Decoding)| {
-        logical(local, name).is_some_and(|it| it.decoding == **wanted)
+        !plan.unlisted.contains(*name) && logical(local, name).is_some_and(|it| it.decoding == **wanted)
     };
     plan.logical.iter().filter(exists).map(|(name, _)| name.clone()).collect()
 }

@@ -18,6 +18,7 @@ mod slot_plan;
 pub(crate) mod slot_survival;
 mod slot_upkeep;
 mod slots;
+mod unlisted_slots;
 mod wal_search;
 
 pub(crate) use follower::Follower;

@@ -11,6 +11,7 @@ use primacy_member::host::clock::now;
 use primacy_member::settings::{Settings, tags};
 use primacy_postgres::slot_name;
 use primacy_store::records::directory::Contents;
+use primacy_store::records::member_key::field;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The slots of this member, by slot name.
@@ -26,8 +27,18 @@ pub(super) struct Plan {
     pub members: BTreeSet<String>,
     /// The permanent physical slots.
     pub permanent: BTreeSet<String>,
-    /// The permanent logical slots that belong on this member.
+    /// The logical slots that belong on this member, permanent or unlisted.
     pub logical: BTreeMap<String, Decoding>,
+    /// The unlisted slots of both types.
+    pub unlisted: BTreeSet<String>,
+    /// The unlisted slots that another member has published as the leader.
+    pub on_leader: BTreeSet<String>,
+    /// This member keeps copies of physical slots.
+    pub has_physical_copies: bool,
+    /// This member keeps copies of logical slots.
+    pub has_logical_copies: bool,
+    /// Members stream without slots.
+    pub no_member_slots: bool,
     /// The slot named after the leader.
     pub leader: String,
     /// The running members that are configured to stream from a standby, with that standby.
@@ -53,17 +64,27 @@ impl Plan {
         let seen = contents.last_seen.keys().map(name).collect();
         let entitled = retention.plan(now(), &view, &present, &seen, slots.member_ttl);
         let slot = |member: &Name| slot_name(member.as_str());
+        let unlisted = ctx.status.unlisted_slots.get();
+        let leader_key = contents.members.get(placement.leader.as_str()).filter(|_| placement.leader != *me);
+        let has_logical = !slots.logical.is_empty()
+            || !unlisted.logical.is_empty()
+            || leader_key.is_some_and(|key| key.get(field::LOGICAL_SLOTS).known().is_some());
 
         let mut plan = Plan {
+            unlisted: unlisted.names(),
+            on_leader: leader_key.and_then(|key| key.get(field::UNLISTED_SLOTS).known()).unwrap_or_default(),
+            has_physical_copies: placement.has_permanent_slots(me),
+            has_logical_copies: placement.has_logical_slots(me),
+            no_member_slots: slots.no_member_slots && !has_logical,
             members: entitled.known.iter().map(slot).collect(),
             leader: slot(&placement.leader),
             path: placement.path(me).iter().map(slot).collect(),
             cascaded: settings.tags.get("replicatefrom").and_then(tags::member_name).is_some(),
-            feedback: !slots.logical.is_empty() && placement.needs_feedback(me, present.iter()),
+            feedback: has_logical && placement.needs_feedback(me, present.iter()),
             ..Plan::default()
         };
         for member in entitled.create.union(&entitled.keep_existing).filter(|member| *member != me) {
-            let is_placed = !slots.no_member_slots && placement.has_member_slot(me, member);
+            let is_placed = !plan.no_member_slots && placement.has_member_slot(me, member);
             // A clone or a rewind creates the member's slot on its source, wherever that is.
             let is_joining = contents.members.get(member.as_str()).is_some_and(|key| key.state != "running");
             let set = match is_placed {
@@ -84,9 +105,11 @@ impl Plan {
         // A `nofailover` member keeps the permanent slots that it already has, because a consumer may rely on them.
         let set = if placement.has_permanent_slots(me) { &mut plan.create } else { &mut plan.keep };
         set.extend(permanent.iter().filter(|name| **name != slot(me)).cloned());
-        if placement.has_logical_slots(me) {
-            plan.logical.clone_from(&slots.logical);
+        if plan.has_logical_copies {
+            plan.logical.clone_from(&unlisted.logical);
+            plan.logical.extend(slots.logical.clone());
         }
+        plan.unlisted.retain(|name| !slots.logical.contains_key(name) && !permanent.contains(name));
         plan
     }
 }

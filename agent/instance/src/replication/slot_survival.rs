@@ -1,10 +1,10 @@
 //! Finds out which of the primary's slots the standbys could continue after a failover.
 
 use crate::context::Context;
+use crate::timing::probe_deadline;
 use futures_util::future::join_all;
 use primacy_core::policy::crash::Inventory;
 use primacy_core::policy::slots::logical::SlotHealth;
-use primacy_core::quorum::Quorum;
 use primacy_core::{Lsn, Name};
 use primacy_postgres::{Error, Instant, SlotList, StoredSlot, slot_name};
 use primacy_store::records::member_key::field;
@@ -25,13 +25,29 @@ pub(crate) fn consumers_slots(ctx: &Context) -> Result<Vec<StoredSlot>, Error> {
     Ok(slots)
 }
 
-/// The slots and WAL positions of the electable standbys that answer by the deadline.
-pub(crate) async fn ask_standbys(ctx: &Context, quorum: &Quorum, by: Instant) -> BTreeMap<Name, SlotList> {
+/// Reads the positions of the physical `slots` from the running server. Positions from before the standbys have answered could be
+/// behind those of their copies.
+pub(super) async fn update_positions(ctx: &Context, slots: &mut [StoredSlot]) -> Result<(), Error> {
+    if slots.iter().any(|slot| !slot.is_logical) {
+        let current = ctx.postgres.list_slots(probe_deadline()).await?;
+        for slot in slots {
+            slot.restart_lsn = current.get(&slot.name).and_then(|it| it.restart_lsn).unwrap_or(0);
+        }
+    }
+    Ok(())
+}
+
+/// The slots and WAL positions of those `standbys` that answer by the deadline.
+pub(crate) async fn ask_standbys(
+    ctx: &Context,
+    standbys: impl Iterator<Item = &Name>,
+    by: Instant,
+) -> BTreeMap<Name, SlotList> {
     let ask = async |name: &Name| {
         let list = ctx.postgres.list_slots_on(&ctx.upstream(name).ok()?, by).await.ok()?;
         list.timeline.is_none().then(|| (name.clone(), list))
     };
-    join_all(quorum.members.keys().map(ask)).await.into_iter().flatten().collect()
+    join_all(standbys.map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Compares the primary's `slots` with the standbys. The primary's WAL is not examined.
@@ -52,7 +68,7 @@ pub(crate) fn inventory(
     inventory
 }
 
-/// The standby's agent judges the copy of a permanent logical slot. Any other logical slot is a copy only if PostgreSQL synchronizes it.
+/// The standby's agent judges the copy of a logical slot. One that it does not report is a copy only if PostgreSQL synchronizes it.
 fn has_ready_copy(ctx: &Context, standby: &Name, list: &SlotList, slot: &StoredSlot) -> bool {
     let Some(copy) = list.get(&slot.name) else { return false };
     if copy.invalidated || !slot.decodes_like(copy) {
@@ -61,13 +77,15 @@ fn has_ready_copy(ctx: &Context, standby: &Name, list: &SlotList, slot: &StoredS
     if !slot.is_logical {
         // A standby that was cloned while the consumer lagged lacks the WAL in between.
         let has_wal = slot.restart_lsn == 0 || copy.restart_lsn.is_some_and(|lsn| lsn <= slot.restart_lsn);
-        return has_wal && ctx.settings().slots.permanent.contains(&slot.name);
-    }
-    if !ctx.settings().slots.logical.contains_key(&slot.name) {
-        return copy.synced;
+        let is_advanced = ctx.settings().slots.permanent.contains(&slot.name)
+            || ctx.status.unlisted_slots.get().contains(&slot.name);
+        return has_wal && is_advanced;
     }
     let contents = ctx.directory.get();
     let reported =
         contents.members.get(standby.as_str()).and_then(|key| key.get(field::LOGICAL_SLOTS).known());
-    reported.is_some_and(|health| health.get(&slot.name) == Some(&SlotHealth::Ready))
+    match reported.unwrap_or_default().get(&slot.name) {
+        Some(health) => *health == SlotHealth::Ready,
+        None => copy.synced && !ctx.settings().slots.logical.contains_key(&slot.name),
+    }
 }

@@ -112,8 +112,7 @@ impl Upkeep {
             if is_advanced(slot, server, plan) && is_stale {
                 result =
                     result.and(ctx.postgres.clear_slot_xmin(&slot.name, report.end, probe_deadline()).await);
-            } else if is_standby && since.is_none() && !ctx.settings().slots.logical.contains_key(&slot.name)
-            {
+            } else if is_standby && since.is_none() && !is_copy(ctx, plan, &slot.name) {
                 tracing::warn!(
                     slot = slot.name,
                     "an idle slot on this standby retains WAL and, with hot_standby_feedback, holds back VACUUM on the \
@@ -157,16 +156,26 @@ fn volume(report: &SlotReport) -> WalVolume {
     WalVolume { redo: Lsn(report.redo), end: Lsn(report.end), segment: report.segment, free: report.free }
 }
 
-/// Whether the agent moves this slot while it is idle. On the leader, only its consumer moves a permanent slot.
+/// Whether the agent moves this slot while it is idle. On the leader, only a consumer moves its slot.
 fn is_advanced(slot: &SlotState, server: &Server, plan: &Plan) -> bool {
     let is_standby = matches!(server, Server::Standby { .. });
-    slot.physical && (plan.members.contains(&slot.name) || is_standby && plan.permanent.contains(&slot.name))
+    let is_consumers = plan.permanent.contains(&slot.name) || plan.unlisted.contains(&slot.name);
+    slot.physical && (plan.members.contains(&slot.name) || is_standby && is_consumers)
+}
+
+/// Whether a standby's slot with this name follows a logical or an unlisted slot of the leader, or is about to.
+fn is_copy(ctx: &Context, plan: &Plan, name: &str) -> bool {
+    ctx.settings().slots.logical.contains_key(name)
+        || plan.unlisted.contains(name)
+        || plan.on_leader.contains(name)
 }
 
 /// Whether a standby has only members' slots, and none of them could advance, wherever the leader's slots are.
 fn is_settled(ctx: &Context, plan: &Plan, local: &SlotList, report: &SlotReport) -> bool {
     let limit = |slot: &SlotState| if slot.name == plan.leader { report.redo } else { report.end };
     plan.permanent.is_empty()
+        && plan.unlisted.is_empty()
+        && plan.on_leader.is_empty()
         && ctx.settings().slots.logical.is_empty()
         && ctx.status.logical_slots.get().is_empty()
         && local.slots.iter().all(|slot| slot.plugin.is_none() && plan.members.contains(&slot.name))
@@ -205,7 +214,7 @@ async fn drop_unknown(
     for slot in local.slots.iter().filter(|slot| !slot.active && !slot.synced) {
         let name = &slot.name;
         let is_known = [&managed, &plan.members, &plan.permanent].iter().any(|names| names.contains(name))
-            || settings.slots.logical.contains_key(name)
+            || is_copy(ctx, plan, name)
             || name.starts_with("primacy_");
         let has_original =
             on_leader.get(name).is_some_and(|original| original.failover && !original.invalidated);
@@ -216,7 +225,7 @@ async fn drop_unknown(
         if !is_known && idle.must_drop(&settings.slots.ignored) {
             let reason = match idle.blocks_synchronization {
                 true => "PostgreSQL can synchronize the leader's slot of that name",
-                false => "it retains no WAL; neither slots nor ignore_slots lists it",
+                false => "it retains no WAL; the leader lacks it, and ignore_slots does not list it",
             };
             tracing::warn!(slot = name, "dropping an idle slot on this standby, so that {reason}");
             ctx.postgres.drop_idle_slot(name, probe_deadline()).await?;
@@ -281,8 +290,8 @@ async fn advance(
         if !plan.permanent.contains(&slot.name) && wal.must_release(Lsn(restart)) && !is_spared {
             tracing::warn!(
                 slot = slot.name, retained = %Bytes(report.end - restart), free = %Bytes(report.free),
-                "dropping a member's slot because it retains more WAL than there is free space, and writes need \
-                 that space; that member will need the archive or a re-clone"
+                "dropping a slot because it retains more WAL than there is free space, and writes need that space; \
+                 its member or consumer will need the archive or a re-clone"
             );
             result = result.and(postgres.release_slot(&slot.name, probe_deadline()).await);
             released = true;
@@ -302,13 +311,14 @@ async fn advance(
 fn publish(ctx: &Context, plan: &Plan, local: &SlotList, end: u64) {
     let settings = ctx.settings();
     let is_listed = |name: &String| {
-        plan.create.contains(name) || plan.keep.contains(name) || plan.logical.contains_key(name)
+        [&plan.create, &plan.keep, &plan.unlisted].iter().any(|names| names.contains(name))
+            || plan.logical.contains_key(name)
     };
     let listed = local.slots.iter().filter(|slot| is_listed(&slot.name));
     let mut positions: BTreeMap<_, _> = listed
         .filter_map(|slot| Some((slot.name.clone(), slot.confirmed_lsn.or(slot.restart_lsn)?)))
         .collect();
-    if !settings.slots.no_member_slots {
+    if !plan.no_member_slots {
         positions.insert(slot_name(settings.name.as_str()), end);
     }
     let is_retained = |name: &&String| plan.members.contains(*name) && !plan.permanent.contains(*name);

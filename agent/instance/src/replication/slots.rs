@@ -1,11 +1,13 @@
 //! Schedules the upkeep of replication slots.
 
+mod losses;
 mod unreplicated;
 
 use super::logical_transitions;
 use super::logical_upkeep::{Health, LogicalUpkeep};
 use super::slot_plan::Plan;
 use super::slot_upkeep::{Server, Upkeep};
+use super::unlisted_slots::UnlistedUpkeep;
 use crate::context::Context;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::SlotRetention;
@@ -14,6 +16,7 @@ use primacy_core::policy::standby_cluster::is_promotion;
 use primacy_core::{Node, Span, Time};
 use primacy_member::host::clock::{deadline, now};
 use primacy_member::host::tasks::spawn_permanent;
+use primacy_member::log::rate_limit::LogRateLimiter;
 use primacy_postgres::{Feature, slot_name};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +28,7 @@ use tokio::time::timeout_at;
 /// The interval between two rounds of upkeep while the plan stays the same and the free space is unknown.
 const DEFAULT_INTERVAL: Span = Span::secs(10);
 
-/// The longest interval with permanent slots. After a failover, their consumers get the changes of one interval again.
+/// The longest interval with permanent or unlisted slots. After a failover, their consumers get the changes of one interval again.
 const PERMANENT_INTERVAL: Span = Span::millis(1_500);
 
 /// How long a probe or an operation may be delayed by a change of the settings, or by a query that is not essential.
@@ -34,6 +37,7 @@ const BRIEF_TIMEOUT: Span = Span::millis(300);
 /// Runs the slot upkeep in a background task, so that probes never wait for it.
 pub(crate) struct SlotManager {
     health: Arc<Health>,
+    unlisted: UnlistedUpkeep,
     ctx: Context,
     retention: RefCell<SlotRetention>,
     rounds: RefCell<Rounds>,
@@ -60,6 +64,7 @@ struct Worker {
     logical: Arc<Mutex<LogicalUpkeep>>,
     /// Work on a logical slot may take long, so it has its own task. That task ends when this set is dropped.
     logical_tasks: JoinSet<()>,
+    log: LogRateLimiter,
 }
 
 impl Rounds {
@@ -67,8 +72,9 @@ impl Rounds {
     fn is_due(&self, inputs: &(Plan, bool)) -> bool {
         let interval =
             self.worker.try_lock().ok().and_then(|worker| worker.interval).unwrap_or(DEFAULT_INTERVAL);
-        let has_permanent = !inputs.0.permanent.is_empty() || !inputs.0.logical.is_empty();
-        let interval = if has_permanent { interval.min(PERMANENT_INTERVAL) } else { interval };
+        let Plan { permanent, logical, unlisted, .. } = &inputs.0;
+        let has_consumers = !permanent.is_empty() || !logical.is_empty() || !unlisted.is_empty();
+        let interval = if has_consumers { interval.min(PERMANENT_INTERVAL) } else { interval };
         self.task.as_ref().is_none_or(JoinHandle::is_finished)
             && (self.inputs != *inputs || self.began.is_none_or(|began| now().since(began) >= interval))
     }
@@ -83,7 +89,14 @@ impl Drop for Rounds {
 }
 
 impl Worker {
-    async fn run(&mut self, ctx: Context, health: Arc<Health>, server: Server, plan: Plan) {
+    async fn run(
+        &mut self,
+        ctx: Context,
+        health: Arc<Health>,
+        unlisted: UnlistedUpkeep,
+        server: Server,
+        plan: Plan,
+    ) {
         // Take the lock first: findings that are older than the end of the last task would contradict its work.
         let logical = Arc::clone(&self.logical).try_lock_owned();
         let found = match self.physical.run(&ctx, &server, &plan).await {
@@ -91,6 +104,11 @@ impl Worker {
             Err(error) => return tracing::warn!(%error, "could not read the replication slots; retrying"),
         };
         self.interval = Some(found.wal.check_interval());
+        if let Err(error) = unlisted.run(&server, &plan, &found).await
+            && self.log.is_due(now(), &error.to_string()).is_some()
+        {
+            tracing::warn!(%error, "could not copy all replication slots of the leader; retrying");
+        }
         while self.logical_tasks.try_join_next().is_some() {}
         if let Ok(mut logical) = logical {
             self.logical_tasks.spawn(async move { logical.run(&ctx, &health, &server, &plan, &found).await });
@@ -102,7 +120,10 @@ impl SlotManager {
     /// Creates a manager that has not seen any member yet, and starts the check for what a failover would lose.
     pub(crate) fn new(ctx: Context) -> SlotManager {
         spawn_permanent(unreplicated::run(ctx.clone()));
+        let unlisted = UnlistedUpkeep::new(ctx.clone());
+        spawn_permanent(losses::run(ctx.clone(), unlisted.clone()));
         SlotManager {
+            unlisted,
             health: ctx.status.logical_slots.writer().into(),
             ctx,
             retention: RefCell::default(),
@@ -127,7 +148,9 @@ impl SlotManager {
         let worker = Arc::clone(&rounds.worker);
         let plan = inputs.0.clone();
         let health = self.health.clone();
-        let task = tokio::spawn(async move { worker.lock().await.run(ctx, health, server, plan).await });
+        let unlisted = self.unlisted.clone();
+        let task =
+            tokio::spawn(async move { worker.lock().await.run(ctx, health, unlisted, server, plan).await });
         rounds.inputs = inputs;
         rounds.began = Some(now());
         rounds.task = Some(task);
@@ -140,17 +163,18 @@ impl SlotManager {
         let plan = self.plan();
         let mut wanted = postgres.slot_settings();
         let changes_stream =
-            wanted.no_member_slot != settings.slots.no_member_slots || plan.feedback && !wanted.feedback;
-        wanted.no_member_slot = settings.slots.no_member_slots;
+            wanted.no_member_slot != plan.no_member_slots || plan.feedback && !wanted.feedback;
+        wanted.no_member_slot = plan.no_member_slots;
         // Dropping a synchronized copy needs the same feedback and access as advancing it.
         wanted.feedback = plan.feedback || !self.health.get().is_empty();
         wanted.admit_synchronization |=
-            !settings.slots.logical.is_empty() && postgres.current_settings().has(Feature::FailoverSlots);
+            self.has_logical_slots() && postgres.current_settings().has(Feature::FailoverSlots);
         let is_own = [&settings.postgres.parameters, &settings.postgres.primary.parameters]
             .iter()
             .any(|parameters| parameters.contains_key("synchronized_standby_slots"));
+        let is_managed = settings.slots.manages_synchronized.unwrap_or(!plan.logical.is_empty() && !is_own);
         match instance {
-            Instance::Primary { followers, acks, .. } if !plan.logical.is_empty() && !is_own => {
+            Instance::Primary { followers, acks, .. } if is_managed => {
                 if let Some(members) = consumers_wait_for(acks, &followers.keys().cloned().collect()) {
                     wanted.consumers_wait_for = members.iter().map(|name| slot_name(name.as_str())).collect();
                 }
@@ -169,6 +193,10 @@ impl SlotManager {
     /// Prepares the slots of a stopped server for its start as a standby.
     pub(crate) async fn before_standby_start(&self) {
         self.rounds.take();
+        let leader = logical_transitions::leader_to_copy(&self.ctx);
+        if let Err(error) = self.unlisted.before_start(&self.plan(), leader.as_ref()).await {
+            tracing::warn!(%error, "could not list the leader's slots before the start; trying again afterwards");
+        }
         if let Err(error) = logical_transitions::before_start(&self.ctx, &self.health, &self.plan()).await {
             tracing::warn!(%error, "could not copy the logical slots before the start; trying again afterwards");
         }
@@ -177,7 +205,7 @@ impl SlotManager {
     /// Stops the work on copies, which could delay the promotion.
     pub(crate) async fn before_promotion(&self) {
         self.rounds.take();
-        if !self.ctx.settings().slots.logical.is_empty()
+        if self.has_logical_slots()
             && let Err(error) = self.ctx.postgres.end_slot_sessions(deadline(BRIEF_TIMEOUT)).await
         {
             tracing::debug!(%error, "could not end the sessions that use a logical slot");
@@ -207,6 +235,11 @@ impl SlotManager {
         }
         // The standbys are about to connect and need their slots.
         self.maintain(instance, true);
+    }
+
+    fn has_logical_slots(&self) -> bool {
+        !self.ctx.settings().slots.logical.is_empty()
+            || !self.ctx.status.unlisted_slots.get().logical.is_empty()
     }
 
     fn plan(&self) -> Plan {

@@ -73,6 +73,7 @@ bootstrap:
     synchronous_node_count: 1
     failsafe_mode: true
     member_slots_ttl: 30min
+    manage_synchronized_standby_slots: true
     pause: false
     slots: {backup: {type: physical}}
     ignore_slots: [{name: x, type: logical}]

@@ -89,6 +89,8 @@ pub struct Settings {
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
     pub automatic_restart: bool,
+    /// A switchover may empty the unlogged tables without the operator's consent.
+    pub expendable_unlogged_tables: bool,
     /// The member's tags, which are published unchanged in its member key.
     pub tags: Section,
     /// The dynamic configuration that the first primary writes to the store.
@@ -314,6 +316,7 @@ fn build(
         loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
+        expendable_unlogged_tables: file.bootstrap.dcs.primacy.expendable_unlogged_tables(),
         callbacks,
         proxy: ProxySettings::read(&file.proxy),
         requires_proxy_source: false,

@@ -26,6 +26,8 @@ pub struct Slots {
     pub logical: BTreeMap<String, Decoding>,
     /// The entries of `ignore_slots`.
     pub ignored: Vec<SlotPattern>,
+    /// `manage_synchronized_standby_slots`, if it is set.
+    pub manages_synchronized: Option<bool>,
     /// Settings that are accepted, but do not have the effect that the user may expect.
     pub warnings: Vec<String>,
 }
@@ -40,6 +42,7 @@ pub(super) fn config(
     errors: &mut Errors,
 ) -> Slots {
     let mut slots = Slots { member_ttl: member_ttl(given.member_slots_ttl(), errors), ..Slots::default() };
+    slots.manages_synchronized = given.manage_synchronized_standby_slots;
     // `permanent_slots` and `permanent_replication_slots` are Patroni's older names for `slots`.
     let permanent =
         given.slots.iter().chain(&given.permanent_slots).chain(&given.permanent_replication_slots);

@@ -9,6 +9,7 @@ pub mod archive;
 pub mod disk;
 pub mod elections;
 pub mod events;
+pub mod losses;
 pub mod member;
 pub mod progress;
 pub mod restart;
@@ -29,6 +30,7 @@ use crate::status::restart::{PendingRestart, ScheduledRestart};
 use primacy_core::output::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
+use primacy_core::policy::slots::unlisted::UnlistedSlots;
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::{Command, DataDirId, Epoch, Input, Lsn, Node, Position, Status, Time};
 use primacy_postgres::{ChecksumStatus, CommitLibrary, Timestamp};
@@ -56,6 +58,8 @@ pub struct StatusHandle {
     pub node_changed: watch::Sender<()>,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
+    /// The requests to examine what a switchover would lose.
+    pub losses: losses::Examiner,
     topics: Arc<Topics>,
     commands: mpsc::UnboundedSender<Request>,
     messages: mpsc::UnboundedSender<Input>,
@@ -102,8 +106,10 @@ topics! {
     source_verdict: Option<Verdict>,
     /// Replica creator: a replica method has restored the data directory, and the standby has not streamed yet.
     is_fresh_backup: bool,
-    /// Slot manager: the condition of the permanent logical slots. That of a slot without an entry is not known yet.
+    /// Slot manager: the condition of the logical slots. That of a slot without an entry is not known yet.
     logical_slots: BTreeMap<String, SlotHealth>,
+    /// Slot manager: the slots that are copied although the configuration does not name them.
+    unlisted_slots: UnlistedSlots,
     /// Monitor: the details from the last probe of PostgreSQL.
     details: Details,
     /// Progress meter: the progress of a long operation.
@@ -393,6 +399,7 @@ impl StatusHandle {
             config_revision: watch::Sender::default(),
             node_changed: watch::Sender::default(),
             notes: Shared::default(),
+            losses: losses::Examiner::default(),
             topics: Arc::default(),
             commands,
             messages,

@@ -26,7 +26,7 @@ const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest cu
     tablespace_map tablespace_map.old";
 
 /// The entries that the agent creates.
-const AGENTS: [&str; 22] = [
+const AGENTS: [&str; 24] = [
     names::IDENTITY,
     names::GENERATION,
     names::LAST_SEEN,
@@ -38,6 +38,8 @@ const AGENTS: [&str; 22] = [
     names::SOURCES_CONF,
     names::SERVER_CONF,
     names::MANAGED_SLOTS,
+    names::UNLISTED_SLOTS,
+    names::UNLOGGED_CHECKPOINT,
     names::POST_BOOTSTRAP_PENDING,
     names::POST_BOOTSTRAP_RUNNING,
     names::RESTORED,

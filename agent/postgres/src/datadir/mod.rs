@@ -24,6 +24,8 @@ pub(crate) mod retention;
 pub(crate) mod slot_file;
 pub(crate) mod timelines;
 pub(crate) mod transit;
+pub(crate) mod tree;
+pub(crate) mod unlogged;
 pub(crate) mod upgrade;
 pub(crate) mod volume;
 pub(crate) mod wal_dir;

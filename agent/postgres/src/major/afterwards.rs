@@ -1,8 +1,9 @@
 //! Checks the running new version: that it commits, and that the old data directory has nothing that it
 //! lacks.
 
-use super::workspace::{Tree, blocking, split_relation};
+use super::workspace::blocking;
 use crate::datadir::manifest::QuarantinedDir;
+use crate::datadir::tree::{Tree, split_relation};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::Sessions;

@@ -1,8 +1,8 @@
 //! The bundle: a line of JSON with the [`Manifest`], followed by the contents of its files.
 
-use super::workspace::{Tree, split_relation};
 use crate::datadir::accepted::Origin;
 use crate::datadir::host_files::DIRECTORIES;
+use crate::datadir::tree::{Tree, split_relation};
 use crate::error::Error;
 use crate::util::dirs::entry_names;
 use primacy_os::format;
@@ -22,6 +22,10 @@ pub(crate) struct Manifest {
     pub(super) files: Vec<Included>,
     /// The new path of each old relation. A member links all forks and segments that it has.
     pub(super) links: BTreeMap<String, String>,
+    /// The same for the unlogged relations, which only the primary has. Their initialization forks are among
+    /// the `files`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) unlogged: BTreeMap<String, String>,
     /// Release 0.3.0 does not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expected: Option<Expected>,
@@ -61,8 +65,16 @@ impl Manifest {
         }
     }
 
+    /// The new path of the old data directory's file `path`, if that is linked.
+    pub(super) fn link_for(&self, path: &str) -> Option<String> {
+        let (relation, suffix) = split_relation(path);
+        let unlogged = self.unlogged.get(relation).filter(|_| suffix != "_init");
+        let target = self.links.get(relation).or(unlogged)?;
+        Some(format!("{target}{suffix}"))
+    }
+
     pub(crate) fn paths(&self) -> impl Iterator<Item = &String> {
-        let links = self.links.iter().flat_map(|(old, new)| [old, new]);
+        let links = self.links.iter().chain(&self.unlogged).flat_map(|(old, new)| [old, new]);
         self.directories.iter().chain(self.files.iter().map(|file| &file.path)).chain(links)
     }
 }
@@ -121,8 +133,6 @@ pub(super) fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifes
     let mut unlogged = BTreeSet::new();
     for path in &files {
         let (relation, suffix) = split_relation(path);
-        // Standbys have only the initialization fork of an unlogged relation, from which a promotion creates
-        // the rest.
         let is_init_fork = suffix == "_init";
         if is_init_fork {
             unlogged.insert(relation);
@@ -132,13 +142,9 @@ pub(super) fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifes
             included.push(measure(new, path).map_err(failed)?);
         }
     }
-    let mut links = BTreeMap::new();
-    for (new_path, old_path) in linked {
-        if !unlogged.contains(new_path.as_str()) {
-            links.insert(old_path, new_path);
-        }
-    }
-    Ok(Manifest { origin, directories, files: included, links, expected: None })
+    let all_links = linked.into_iter().map(|(new_path, old_path)| (old_path, new_path));
+    let (unlogged, links) = all_links.partition(|(_, new_path)| unlogged.contains(new_path.as_str()));
+    Ok(Manifest { origin, directories, files: included, links, unlogged, expected: None })
 }
 
 /// For each relation among the `files` of `new` that is a hard link to one in `old`, its path there.

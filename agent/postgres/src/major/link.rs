@@ -3,12 +3,13 @@
 use super::bundle::{self, Included, Manifest};
 use super::scratch::PORT;
 use super::verify;
-use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
+use super::workspace::{MajorUpgrade, blocking, unlimited};
 use crate::datadir::accepted::{AcceptedCopy, LinkedFrom, Origin, Upgraded};
 use crate::datadir::control::ControlData;
 use crate::datadir::external::{is_renamable, storage_dirs, tablespace_links};
 use crate::datadir::inspect::{DataDirInfo, DataDirState};
 use crate::datadir::orphans::kill_creators;
+use crate::datadir::tree::Tree;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::parse_lsn;
@@ -242,9 +243,8 @@ fn build(
     }
     for path in &Tree::read(old, &["base", "pg_tblspc"])?.files {
         go_on()?;
-        let (relation, suffix) = split_relation(path);
-        let Some(target) = manifest.links.get(relation) else { continue };
-        let link = new.join(format!("{target}{suffix}"));
+        let Some(target) = manifest.link_for(path) else { continue };
+        let link = new.join(target);
         fs::hard_link(old.join(path), &link).map_err(not_created(&link))?;
     }
     Ok(())

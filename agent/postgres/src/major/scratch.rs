@@ -1,7 +1,8 @@
 //! Temporary data directories, their servers, and `pg_upgrade` between two of them. Nothing here is durable.
 
 use super::survey::{EXTENSION_PATH, Survey};
-use super::workspace::{Tree, blocking, unlimited};
+use super::workspace::{blocking, unlimited};
+use crate::datadir::tree::Tree;
 use crate::error::Error;
 use crate::settings::{Settings, User};
 use crate::sql::Sessions;

@@ -1,7 +1,8 @@
 //! Asks the running server for everything that an upgrade depends on.
 
 use super::used_collations::{self, UsedCollation};
-use super::workspace::{MajorUpgrade, Tree, blocking, split_relation};
+use super::workspace::{MajorUpgrade, blocking};
+use crate::datadir::tree::{Tree, split_relation};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::settings::DesiredConfig;
@@ -81,7 +82,7 @@ WITH heaps AS (
   SELECT oid, reltoastrelid,
          oid IN (SELECT objid FROM pg_depend
                   WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension,
-         relpersistence = 'p' AND (oid < 16384 OR relnamespace NOT IN (
+         (oid < 16384 OR relnamespace NOT IN (
            SELECT oid FROM pg_namespace
             WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast')
                OR nspname ~ '^pg_(toast_)?temp_')) AS is_kept
@@ -105,8 +106,6 @@ SELECT json_build_object(
         WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
   'synchronizing', ARRAY(SELECT format('%s in database %s', srrelid::regclass, current_database())
                            FROM pg_subscription_rel WHERE srsubstate NOT IN ('i', 'r')),
-  'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database())
-                      FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S')),
   'extensions', ARRAY(SELECT extname FROM pg_extension),
   'libraries', ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''))";
 
@@ -139,8 +138,6 @@ pub struct Survey {
     pub subscriptions: Vec<String>,
     /// The prepared transactions.
     pub prepared: Vec<String>,
-    /// The unlogged tables and sequences.
-    pub unlogged: Vec<String>,
     /// The first file of each table and index whose contents `pg_upgrade` does not read.
     pub(super) data: BTreeSet<String>,
     /// The first file of each table and index that `pg_upgrade` must transfer.
@@ -352,7 +349,6 @@ impl Postgres {
             survey.all_tables += found.tables;
             survey.data.extend(found.data);
             survey.synchronizing.extend(found.synchronizing);
-            survey.unlogged.extend(found.unlogged);
             survey.extensions.extend(found.extensions);
             survey.libraries.extend(found.libraries);
             survey.tables = survey.tables.max(found.tables);

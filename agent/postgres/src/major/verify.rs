@@ -5,7 +5,7 @@
 
 use super::bundle::{Expected, Manifest};
 use super::survey::Survey;
-use super::workspace::{Tree, split_relation};
+use crate::datadir::tree::Tree;
 use crate::error::Error;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -41,7 +41,7 @@ pub(super) fn measure(old: &Path, end: u64, survey: &Survey, manifest: &Manifest
     // The file of a relation that was dropped after the survey is gone or empty.
     let has_data = |path: &String| found.get(path).is_some_and(|size| *size > 0);
     if let Some(path) =
-        survey.required.iter().find(|path| has_data(path) && !manifest.links.contains_key(*path))
+        survey.required.iter().find(|path| has_data(path) && manifest.link_for(path).is_none())
     {
         return Err(Error::Unfit(format!(
             "the new data directory would lack the table or index in {}. Unless that was being dropped, the \
@@ -118,9 +118,8 @@ pub(super) fn difference(old: &Path, new: &Path, manifest: &Manifest) -> Result<
         }
     }
     for (path, size) in &before {
-        let (relation, suffix) = split_relation(path);
-        let Some(target) = manifest.links.get(relation) else { continue };
-        if after.get(&format!("{target}{suffix}")) != Some(size) {
+        let Some(target) = manifest.link_for(path) else { continue };
+        if after.get(&target) != Some(size) {
             return Ok(Some(format!("the link to {} is missing or has another size", shown(path))));
         }
     }
@@ -161,6 +160,7 @@ mod tests {
             directories: Vec::new(),
             files: Vec::new(),
             links: links.iter().map(|path| ((*path).to_owned(), (*path).to_owned())).collect(),
+            unlogged: BTreeMap::new(),
             expected: None,
         }
     }

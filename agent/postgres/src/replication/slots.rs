@@ -14,10 +14,14 @@
 use crate::config::Slots;
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::names::UNLISTED_SLOTS;
 use crate::server::config::sources::slot_name;
 use crate::settings::Upstream;
 use crate::util::dirs::entry_names;
+use crate::util::files;
 use crate::util::quoting::literal;
+use primacy_core::policy::slots::unlisted::UnlistedSlots;
+use primacy_os::format;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -77,6 +81,43 @@ impl Postgres {
             )
         };
         self.slots.uses_member_slot() && created.await.inspect_err(warn).is_ok()
+    }
+
+    /// Creates a physical slot that is not managed. Unless it `reserves` WAL, it retains none until a consumer connects.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn create_physical_slot(
+        &self,
+        name: &str,
+        reserves: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let statement = format!("SELECT pg_create_physical_replication_slot({}, {reserves})", literal(name));
+        self.sql.execute("create a slot", &statement, deadline).await
+    }
+
+    /// The slots that [`Postgres::save_unlisted_slots`] has recorded.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn unlisted_slots(&self) -> Result<UnlistedSlots, Error> {
+        let path = self.setup().data_dir.join(UNLISTED_SLOTS);
+        let Some(text) = files::read(&path)? else { return Ok(UnlistedSlots::default()) };
+        format::decode(text.as_bytes())
+            .map_err(|why| Error::io(format!("read {}", path.display()))(why.into()))
+    }
+
+    /// Records which slots follow those of the leader.
+    ///
+    /// # Errors
+    /// If the list cannot be written.
+    pub async fn save_unlisted_slots(&self, slots: &UnlistedSlots) -> Result<(), Error> {
+        if self.unlisted_slots().is_ok_and(|saved| saved == *slots) {
+            return Ok(());
+        }
+        let text = serde_json::json!(format::versioned(slots)).to_string();
+        files::write(self.setup().data_dir.join(UNLISTED_SLOTS), text.into_bytes()).await
     }
 
     /// Adds names to the [managed](Postgres::managed_slots) slots.
@@ -185,7 +226,7 @@ impl Slots {
         for name in entry_names(&self.setup.get().data_dir.join("pg_replslot")).unwrap_or_default() {
             let slot = name.to_string_lossy();
             if !managed.contains(&*slot) && !slot.starts_with("primacy_") {
-                tracing::warn!(%slot, "pg_rewind removes this replication slot; create it on the leader if it is needed");
+                tracing::warn!(%slot, "pg_rewind removes this replication slot; it is copied again if the leader has it");
             }
         }
     }

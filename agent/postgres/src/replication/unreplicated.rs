@@ -5,6 +5,7 @@ use crate::handle::Postgres;
 use crate::sql::Sessions;
 use crate::sql::session::{Libraries, Repeat, session_config};
 use serde::Deserialize;
+use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 /// The condition that `level` is a value of `synchronous_commit` that does not wait for a standby to flush.
@@ -100,6 +101,53 @@ impl Postgres {
         let query = "SELECT coalesce(json_agg(datname), '[]') FROM pg_database \
                       WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
         parse("list the databases", &self.sql.value("list the databases", query, deadline).await?)
+    }
+
+    /// The unlogged tables that have pages, in the form `public.cache in database app`. They are found by their files, so a
+    /// cluster without any needs no session in a database.
+    ///
+    /// # Errors
+    /// If such a database cannot be examined by the deadline.
+    pub async fn unlogged_tables_with_rows(&self, deadline: Instant) -> Result<Vec<String>, Error> {
+        // `pg_relation_size` would wait for locks.
+        let query = "SELECT coalesce(json_agg(format('%s in database %s', oid::regclass, current_database())), '[]') FROM pg_class \
+                      WHERE relpersistence = 'u' AND relkind = 'r' AND (pg_stat_file(pg_relation_filepath(oid), true)).size > 0";
+        let mut tables = Vec::new();
+        for database in self.database_names(&self.databases_with_unlogged_rows().await?, deadline).await? {
+            tables.extend(self.ask::<Vec<String>>(&database, query, deadline).await?);
+        }
+        Ok(tables)
+    }
+
+    /// Rebuilds the GiST indexes of unlogged tables that a promotion has kept. Their pages refer to a counter that recovery resets,
+    /// so a scan could return a row twice once they have changed.
+    ///
+    /// # Errors
+    /// If a database cannot be examined, or an index cannot be rebuilt.
+    pub async fn rebuild_unlogged_gist(&self, deadline: Instant) -> Result<(), Error> {
+        let query = "SELECT coalesce(json_agg(format('REINDEX INDEX %s', pg_class.oid::regclass)), '[]') \
+                       FROM pg_class JOIN pg_am ON pg_am.oid = relam WHERE relpersistence = 'u' AND relkind = 'i' AND amname = 'gist'";
+        for database in self.database_names(&self.databases_with_unlogged_rows().await?, deadline).await? {
+            let config = session_config(&self.setup(), &database, Libraries::Skip);
+            for statement in self.ask::<Vec<String>>(&database, query, deadline).await? {
+                let what = "rebuild an index of an unlogged table";
+                Sessions::value_in(&config, what, &statement, Repeat::PatientWithOwnerPath, deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The names of those databases with these OIDs that accept connections.
+    async fn database_names(&self, oids: &BTreeSet<u32>, deadline: Instant) -> Result<Vec<String>, Error> {
+        if oids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let oids: Vec<String> = oids.iter().map(u32::to_string).collect();
+        let query = format!(
+            "SELECT coalesce(json_agg(datname), '[]') FROM pg_database WHERE oid IN ({}) AND datallowconn AND datconnlimit <> -2",
+            oids.join(", ")
+        );
+        parse("list the databases", &self.sql.value("list the databases", &query, deadline).await?)
     }
 
     /// A value that changes whenever a transaction ends or the server restarts; `None` if the last probe could not tell.

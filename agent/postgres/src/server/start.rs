@@ -57,6 +57,9 @@ impl Postgres {
         self.hba.set_rejects_clients(false);
         self.hba.set_unfit(false);
         self.requested.set_primary(false);
+        if let Err(error) = self.setup().keep_unlogged(deadline).await {
+            tracing::error!(%error, "could not keep the unlogged tables; they will be empty");
+        }
         self.write_config().await?;
         refuse_minimal_wal(&self.setup(), deadline).await?;
         open_archive_for_backup(&self.setup(), history, deadline).await?;
@@ -78,6 +81,7 @@ impl Postgres {
     pub async fn start_primary(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
         self.hba.set_rejects_clients(self.setup().synchronous);
         self.requested.set_primary(true);
+        self.setup().discard_unlogged().await?;
         self.write_config().await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         files::remove(&self.setup().data_dir.join(STANDBY_SIGNAL))?;

@@ -316,8 +316,12 @@ pub mod field {
     pub const RECEIVE_LSN: Field<Lsn> = Field::new("receive_lsn");
     /// The end of the WAL that a standby has replayed.
     pub const REPLAY_LSN: Field<Lsn> = Field::new("replay_lsn");
-    /// The health of each permanent logical slot that has been examined.
+    /// The health of each logical slot that has been examined.
     pub const LOGICAL_SLOTS: Field<BTreeMap<String, SlotHealth>> = Field::new("logical_slots");
+    /// The slots that the standbys copy although the configuration does not name them. Absent if there are none.
+    pub const UNLISTED_SLOTS: Field<BTreeSet<String>> = Field::new("unlisted_slots");
+    /// The primary has found unlogged tables.
+    pub const HAS_UNLOGGED_TABLES: Field<bool> = Field::new("has_unlogged_tables");
 
     // Replication
 

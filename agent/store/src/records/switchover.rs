@@ -22,6 +22,8 @@ pub struct ScheduledSwitchover {
     pub site: Option<String>,
     /// When it is due. `None` means immediately: patronictl writes that when it cannot reach any agent.
     pub at: Option<Timestamp>,
+    /// It may lose slots and the rows of unlogged tables.
+    pub accepts_loss: bool,
     /// The revision of the key.
     pub revision: i64,
 }
@@ -37,7 +39,9 @@ impl ScheduledSwitchover {
         if leader.is_none() && candidate.is_none() {
             return None;
         }
-        Some(ScheduledSwitchover { leader, candidate, site: text("site").map(str::to_owned), at, revision })
+        let site = text("site").map(str::to_owned);
+        let accepts_loss = value["accept_loss"] == true;
+        Some(ScheduledSwitchover { leader, candidate, site, at, accepts_loss, revision })
     }
 
     /// The members among which it chooses.
@@ -73,13 +77,17 @@ pub async fn schedule(
     leader: &str,
     to: &Target,
     at: Timestamp,
+    accepts_loss: bool,
 ) -> Result<(), StoreError> {
-    let value = match to {
+    let mut value = match to {
         Target::Site { site } => json!({"leader": leader, "site": site, "scheduled_at": at.to_string()}),
         Target::Member(_) | Target::Best => {
             json!({"leader": leader, "member": to.member(), "scheduled_at": at.to_string()})
         }
     };
+    if accepts_loss {
+        value["accept_loss"] = json!(true);
+    }
     let put = Write::Put(store.paths().patroni(KEY), value.to_string().into_bytes());
     store.compare_and_swap(Vec::new(), vec![put], REQUEST_TIMEOUT).await.map(drop)
 }

@@ -16,6 +16,7 @@ const SKIP_MAX: u64 = 128 << 20;
 
 /// The database and the output plugin of a logical slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Decoding {
     /// The database whose changes are decoded.
     pub database: String,

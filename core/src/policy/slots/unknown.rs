@@ -1,7 +1,6 @@
-//! Slots that the agent has not created, and `ignore_slots`.
+//! `ignore_slots`, and the slots on a standby that are not copies of the leader's.
 //!
-//! Nothing advances the slots that a former primary has left, so they retain WAL forever. They are dropped only if the
-//! operator has listed the slots to keep, and never on a leader, where a consumer may merely be disconnected.
+//! A consumer may use such a slot on that standby. It is therefore dropped only if the operator has listed the slots to keep.
 
 use alloc::string::String;
 
@@ -18,7 +17,7 @@ pub struct SlotPattern {
     pub plugin: Option<String>,
 }
 
-/// An inactive slot on a standby that streams from the leader.
+/// The facts about a slot that decide whether it is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IdleSlot<'a> {
     /// The slot's name.
@@ -43,7 +42,17 @@ impl IdleSlot<'_> {
         })
     }
 
-    /// Whether to drop this slot, which the agent does not manage.
+    /// Whether an entry of `ignore_slots` could match the slot `name` of a stopped server, whose database and plugin are unknown.
+    pub fn may_be_ignored(name: &str, is_logical: bool, ignored: &[SlotPattern]) -> bool {
+        ignored.iter().any(|pattern| {
+            let needs_decoding = pattern.database.is_some() || pattern.plugin.is_some();
+            pattern.name.as_ref().is_none_or(|given| given == name)
+                && pattern.logical.is_none_or(|logical| logical == is_logical)
+                && (is_logical || !needs_decoding)
+        })
+    }
+
+    /// Whether to drop this idle slot of a streaming standby, which the agent does not manage.
     pub fn must_drop(&self, ignored: &[SlotPattern]) -> bool {
         self.blocks_synchronization || !(self.failover || ignored.is_empty() || self.is_ignored(ignored))
     }

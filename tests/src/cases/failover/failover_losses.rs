@@ -293,17 +293,16 @@ fn crash_keeps_retained_wal(cluster: &Cluster) -> Result<()> {
     primary.wait_log("failing over to a synchronous standby")
 }
 
-/// A rolling restart switches over only if every slot survives that, and `switchover` says what it loses.
+/// A rolling restart switches over only if every slot and unlogged table survives that.
 fn rolling_restart_keeps_slots(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
+    cluster.dcs(json!({ "ignore_slots": [{ "name": "own" }] }));
     cluster.dcs(json!({ "slots": { "cdc": { "database": "postgres", "plugin": "pgoutput" } } }));
     let [primary, b, c] = cluster.start()?;
     cluster.wait_electable(&[&b, &c])?;
     let slots = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots WHERE plugin <> ''";
     primary.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
     wait_status(&primary, json!([null, ["own"], null]))?;
-    let declined = primary.cli(&["switchover"])?.text;
-    ensure!(declined.contains("loses these replication slots: own"), "no warning in:\n{declined}");
     let restart = || primary.cli(&["restart", "--rolling", "--force"]).map(|output| output.text);
     let output = restart()?;
     ensure!(cluster.wait_healthy()? == primary && output.contains("restarting the primary"), "{output}");
@@ -373,9 +372,7 @@ fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
     wait_status(&primary, json!([overrides, ["own"], { "app": 1 }]))?;
     wait_early_failover(cluster)?;
     let (doctor, log) = (primary.cli(&["doctor"])?.text, primary.log());
-    for remedy in
-        ["ALTER SUBSCRIPTION", "ALTER SYSTEM", "from the function", "SET LOGGED", "add them to slots"]
-    {
+    for remedy in ["ALTER SUBSCRIPTION", "ALTER SYSTEM", "from the function", "SET LOGGED"] {
         ensure!(doctor.contains(remedy) && log.contains(remedy), "the remedy {remedy} is missing:\n{doctor}");
     }
     let repairs = [

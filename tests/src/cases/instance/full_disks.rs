@@ -221,7 +221,7 @@ pub(crate) fn other_files(cluster: &Cluster) -> Result<()> {
 
 /// The slot of a standby that is down retains more WAL than is free. It is dropped only once that stops the writers.
 pub(super) fn absent_standby(cluster: &Cluster) -> Result<()> {
-    const DROPPED: &str = "dropping a member's slot";
+    const DROPPED: &str = "dropping a slot because it retains";
     let (ledger, nodes) = start(cluster, ext4, [600; 3])?;
     let [a, b, c] = &nodes;
     let fall_behind = || {

@@ -2,6 +2,7 @@
 
 pub(super) mod archive;
 pub(super) mod full_disks;
+pub(super) mod planned_losses;
 pub(super) mod rejoin;
 pub(super) mod restore;
 pub(super) mod slot_copies;

@@ -264,7 +264,8 @@ fn logical_slot_lost(cluster: &Cluster) -> Result<()> {
     b.rest("POST", "/reload", Value::Null)?;
     wait_health(&b, "cdc", "awaits_restart")?;
     cluster.wait_electable(&[&b])?;
-    cluster.switchover(&a, &b)?;
+    let switchover = ["switchover", "--candidate", "h2", "--accept-loss"];
+    wait_until("the switchover succeeds", TIMEOUT, || a.cli(&switchover)?.checked().map(|_| true))?;
     b.cli(&["resume", "--wait"])?.checked()?;
     b.wait_log("a permanent logical slot is lost")?;
     wait_health(&b, "cdc", "lost")?;
@@ -315,13 +316,13 @@ fn slot_placement(cluster: &Cluster) -> Result<()> {
             serde_json::from_str(&cluster.etcdctl(&["get", "--print-value-only", "/service/lab/status"])?)?;
         Ok(status["retain_slots"] == json!(["h1", "h2", "h3"]) && status["slots"]["backup"].is_u64())
     })?;
-    for node in [&a, &b] {
-        node.sql("SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{kept,stray}'::name[]) AS name")?;
-    }
+    b.sql(
+        "SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{kept,stray}'::name[]) AS name",
+    )?;
     patch(&a, json!({ "ignore_slots": [{ "name": "kept" }] }))?;
     b.wait_sql(NAMES, "backup h1 h3 kept")?;
     patch(&a, json!({ "postgresql": { "use_slots": false } }))?;
     b.wait_sql(NAMES, "backup kept")?;
-    a.wait_sql(NAMES, "backup kept stray")?;
+    a.wait_sql(NAMES, "backup")?;
     cluster.wait_healthy().map(drop)
 }

@@ -42,6 +42,10 @@ impl Life<'_> {
             .sql(&format!("INSERT INTO orders SELECT n, md5(n::text) FROM generate_series(1, {ORDERS}) n"))?;
         if data.unlogged_table {
             primary.sql("CREATE UNLOGGED TABLE scratch AS SELECT generate_series(1, 100) AS id")?;
+            self.require(
+                primary,
+                &["edit-config", "--force", "-s", "primacy.expendable_unlogged_tables=true"],
+            )?;
         }
         if data.awkward_names {
             primary.sql(&format!("CREATE ROLE {AWKWARD}"))?;

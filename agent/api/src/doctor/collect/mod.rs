@@ -150,6 +150,7 @@ fn cluster_config(source: &Source, dynamic: Option<Section>) -> Fact<ClusterConf
     let owned = |text: Option<&str>| text.map(str::to_owned);
     Ok(ClusterConfig {
         is_synchronous: settings.core.acks > 0,
+        expendable_unlogged_tables: settings.expendable_unlogged_tables,
         maintenance: pause::details(&dynamic).map(|(until, reason)| (owned(until), owned(reason))),
         timing: timing(&settings),
         longer_timings: longer.collect(),

@@ -22,20 +22,19 @@ pub(super) fn slots(facts: &Facts) -> Vec<Outcome> {
             let slots = status.unreplicated_slots.join(", ");
             let finding = Outcome::warning(
                 format!(
-                    "a failover or switchover loses the replication slots that only the primary has: {slots}"
+                    "a failover may lose these replication slots, because a standby has no copy: {slots}"
                 ),
-                "add them to slots with `primacy edit-config` (/usr/share/primacy/docs/operations/slots.md), or drop those that are unused",
+                "a new slot is copied within a minute; if this lasts, see /usr/share/primacy/docs/operations/slots.md, \"Other slots\", or drop those that are unused",
             );
             findings.push(finding.about(name));
         }
-        let permanent =
-            status.logical_slots.iter().filter_map(|(slot, it)| permanent(name, status, slot, it));
-        findings.extend(permanent.map(|finding| finding.about(name)));
+        let unready = status.logical_slots.iter().filter_map(|(slot, it)| logical(name, status, slot, it));
+        findings.extend(unready.map(|finding| finding.about(name)));
     }
     unless_leaderless(facts, findings, "no replication slot is known to lack a copy")
 }
 
-fn permanent(name: &str, status: &MemberStatus, slot: &str, health: &str) -> Option<Outcome> {
+fn logical(name: &str, status: &MemberStatus, slot: &str, health: &str) -> Option<Outcome> {
     let see_log = "see its agent's log, and /usr/share/primacy/docs/operations/slots.md, \"Errors\"";
     Some(match health {
         "ready" => return None,
@@ -57,13 +56,16 @@ pub(super) fn unlogged(facts: &Facts) -> Vec<Outcome> {
     if facts.config.as_ref().is_ok_and(|config| !config.is_synchronous) {
         return vec![Outcome::skipped("replication is asynchronous")];
     }
+    if facts.config.as_ref().is_ok_and(|config| config.expendable_unlogged_tables) {
+        return vec![Outcome::skipped("primacy.expendable_unlogged_tables is set")];
+    }
     let databases = answering(facts).flat_map(|(_, status)| &status.unlogged_tables);
     let findings = databases.map(|(database, count)| {
         Outcome::warning(
             format!(
-                "unlogged tables are empty after a failover or switchover; database {database} has {count}"
+                "a failover empties unlogged tables, and a switchover needs --accept-loss; database {database} has {count}"
             ),
-            "use ALTER TABLE ... SET LOGGED, or accept the risk with --skip cluster.unlogged",
+            "use ALTER TABLE ... SET LOGGED, or set primacy.expendable_unlogged_tables with `primacy edit-config`",
         )
     });
     unless_leaderless(facts, findings.collect(), "no unlogged table was found")

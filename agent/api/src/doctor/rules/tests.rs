@@ -85,7 +85,12 @@ fn healthy() -> Facts {
         now: NOW,
         version: "1.0".to_owned(),
         leader: Ok(Some("a".to_owned())),
-        config: Ok(ClusterConfig { is_synchronous: true, maintenance: None, timing, longer_timings }),
+        config: Ok(ClusterConfig {
+            is_synchronous: true,
+            timing,
+            longer_timings,
+            ..ClusterConfig::default()
+        }),
         members: vec![member("a", "primary"), member("b", "replica")],
         reports: BTreeMap::new(),
         software: BTreeMap::new(),

@@ -114,7 +114,9 @@ impl Chooser {
             }
             (Step::Done, _) => return Ok(Some(Stage::Complete)),
             (Step::Stuck(name), _) => return Ok(Some(Stage::aborted(stuck(name, seen.status(name))))),
-            (Step::Switchover(candidate), _) if self.spares_data(seen, candidate) => return Ok(None),
+            (Step::Switchover(candidate), _) if self.spares_data(seen, settings, candidate) => {
+                return Ok(None);
+            }
             (Step::Switchover(candidate), _) => {
                 self.log
                     .push(format!("switching over from {leader} to {candidate}, which restarts {leader}"));
@@ -134,10 +136,10 @@ impl Chooser {
 
     /// Whether the switchover to `candidate` must be put off, because it would lose something that a restart
     /// in place keeps.
-    fn spares_data(&mut self, seen: &Observation, candidate: &str) -> bool {
+    fn spares_data(&mut self, seen: &Observation, settings: &Settings, candidate: &str) -> bool {
         let losses = seen.primary().and_then(MemberStatus::losses);
         let unlogged = losses.as_ref().map(|losses| losses.databases.join(", ")).unwrap_or_default();
-        if !unlogged.is_empty() {
+        if !unlogged.is_empty() && !settings.expendable_unlogged_tables {
             self.keep_primary(&format!(
                 "that would empty the unlogged tables of these databases: {unlogged}"
             ));

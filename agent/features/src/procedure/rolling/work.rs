@@ -4,7 +4,7 @@ use super::chooser::{Chooser, POLL_INTERVAL};
 use crate::handles::Handles;
 use crate::pooler::drain::Poolers;
 use crate::restart;
-use crate::switchover::execution::{self, Requested};
+use crate::switchover::execution::{self, Request, Requested};
 use primacy_core::Name;
 use primacy_core::policy::procedure::{Goal, Procedure, Restart, Stage};
 use primacy_core::store::Target;
@@ -120,8 +120,8 @@ pub(crate) async fn switch_over(agent: &Handles, poolers: &Poolers, candidate: &
     if execution::current_leader(status, directory).as_deref() != me {
         return Ok(());
     }
-    let answer =
-        execution::execute(&settings, status, directory, poolers, me, &to, Requested::Switchover).await;
+    let request = Request { leader: me, to: &to, requested: Requested::Switchover, accepts_loss: false };
+    let answer = execution::execute(&settings, status, directory, poolers, request).await;
     if answer.outcome == Outcome::Done { Ok(()) } else { Err(answer) }
 }
 

@@ -196,7 +196,6 @@ impl Member<'_> {
             &followers,
         );
         if is_source {
-            add("the contents of unlogged tables and sequences, even if it is aborted", &survey.unlogged);
             add("the replication origins that you have created", &survey.origins);
         }
         if is_source && !from.has(Feature::KeptSubscriptions) {

@@ -1,7 +1,7 @@
 //! The work of each stage of a major upgrade.
 
 use super::check::{Member, SURVEY_TIMEOUT};
-use super::findings::Findings;
+use super::findings::{Findings, listed};
 use super::{finish, transfer};
 use crate::backup::report::OwnReport;
 use crate::handles::Handles;
@@ -17,6 +17,7 @@ use primacy_member::host::majors;
 use primacy_member::host::tasks::try_blocking;
 use primacy_os::random;
 use primacy_postgres::{Bytes, Instant, Linking, MajorUpgrade, Postgres, Version};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -86,6 +87,7 @@ pub(in crate::procedure) async fn run(
             upgrade.prepare(&survey).await?;
         }
         Task::Convert { end } => {
+            findings.notes.extend(check_late_slots(postgres, goal)?);
             if convert(agent, postgres, &open().await?, end).await? {
                 let note = "some extensions have later versions; run ALTER EXTENSION ... UPDATE afterwards";
                 findings.notes.push(note.to_owned());
@@ -116,6 +118,24 @@ pub(in crate::procedure) async fn run(
         Task::Discard => postgres.discard_upgrade().await?,
     }
     Ok(findings)
+}
+
+/// Finds the logical slots that the stopped primary has got since the check. Returns a warning if their loss
+/// is accepted.
+fn check_late_slots(postgres: &Postgres, goal: &Upgrade) -> anyhow::Result<Option<String>> {
+    let words = goal.losses.iter().flat_map(|loss| loss.split([' ', ',', '(', ')']));
+    let named: BTreeSet<&str> = words.collect();
+    let mut late = Vec::new();
+    for slot in postgres.stored_slots()? {
+        if slot.is_logical && !named.contains(slot.name.as_str()) {
+            late.push(slot.name);
+        }
+    }
+    let Some(names) = listed(&late) else { return Ok(None) };
+    if !goal.accepts_loss {
+        bail!("logical slots were created after the check ({names}); drop them, or pass --accept-loss");
+    }
+    Ok(Some(format!("warning: these logical slots are lost too: {names}")))
 }
 
 /// Finds the new programs. They are recorded before the switch, so that the member finds them again whenever

@@ -1,9 +1,10 @@
 //! On a primary, periodically reports what a failover would lose although commits wait for standbys.
 
 use crate::context::Context;
-use crate::replication::slot_survival::{ask_standbys, consumers_slots, inventory};
+use crate::replication::slot_survival::{ask_standbys, consumers_slots, inventory, update_positions};
 use crate::timing::probe_deadline;
 use primacy_core::instance::Instance;
+use primacy_core::policy::slots::unlisted::is_internal;
 use primacy_core::{Span, Time};
 use primacy_member::host::clock::{IDLE_TICK, now, tick};
 use primacy_member::status::Unreplicated;
@@ -11,6 +12,9 @@ use primacy_postgres::{Error, Postgres, UnreplicatedObjects};
 use std::collections::BTreeMap;
 
 const INTERVAL: Span = Span::secs(10);
+
+/// The standbys usually have the copy of a new slot after this time.
+const COPYING_TIME: Span = Span::secs(90);
 
 /// Each database needs a connection, so a round examines only this many.
 const DATABASES_PER_ROUND: usize = 8;
@@ -30,6 +34,8 @@ struct Findings {
     due: Time,
     databases: BTreeMap<String, Examined>,
     losses: Unreplicated,
+    /// When the slots without a copy are logged, if they still lack one.
+    slots_warning_due: Option<Time>,
     /// The slots have been examined.
     knows_slots: bool,
     /// The settings and all databases have been examined.
@@ -66,23 +72,18 @@ pub(super) async fn run(ctx: Context) {
 async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
     let quorum = ctx.with_node(|node| Some(node.view().quorum_record.as_ref()?.quorum.clone())).flatten();
     let (Some(mut quorum), mut slots) = (quorum, consumers_slots(ctx)?) else { return Ok(()) };
-    let standbys =
-        if slots.is_empty() { BTreeMap::new() } else { ask_standbys(ctx, &quorum, probe_deadline()).await };
-    if slots.iter().any(|slot| !slot.is_logical) {
-        // Positions from before the standbys answered could be behind those of their copies.
-        let current = ctx.postgres.list_slots(probe_deadline()).await?;
-        for slot in &mut slots {
-            slot.restart_lsn = current.get(&slot.name).and_then(|it| it.restart_lsn).unwrap_or(0);
-        }
-    }
+    let standbys = if slots.is_empty() {
+        BTreeMap::new()
+    } else {
+        ask_standbys(ctx, quorum.members.keys(), probe_deadline()).await
+    };
+    update_positions(ctx, &mut slots).await?;
     let known = inventory(ctx, &slots, &standbys);
     let settings = ctx.settings();
     // A standby that is down is no reason to change a slot, and no sign that it has got a copy.
     quorum.members.retain(|name, _| standbys.contains_key(name));
     let is_reported = |name: &String| {
-        // A subscriber creates these for the initial copy of a table, and creates them again if they are lost.
-        let is_table_sync = name.starts_with("pg_") && name.contains("_sync_");
-        !is_table_sync
+        !is_internal(name)
             && !settings.slots.logical.contains_key(name)
             && !settings.slots.permanent.contains(name)
             && (known.standby_without(name, &quorum).is_some()
@@ -90,11 +91,13 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
     };
     let mut names: Vec<String> = slots.into_iter().map(|slot| slot.name).filter(is_reported).collect();
     names.sort();
-    if !names.is_empty() && found.losses.slots != names {
+    if found.losses.slots != names {
+        found.slots_warning_due = (!names.is_empty()).then(|| now() + COPYING_TIME);
+    }
+    if found.slots_warning_due.take_if(|due| now() >= *due).is_some() {
         tracing::warn!(
             slots = names.join(", "),
-            "replication slots exist only on this primary, so a failover or switchover loses them; add them to slots \
-             with primacy edit-config"
+            "a standby has no copy of these replication slots, so a failover may lose them; see primacy doctor"
         );
     }
     found.losses.slots = names;
@@ -123,7 +126,8 @@ async fn check_commits(ctx: &Context, found: &mut Findings) -> Result<(), Error>
     }
     let counts = databases.iter().map(|(name, database)| (name.clone(), database.objects.unlogged_tables));
     let unlogged: BTreeMap<String, u64> = counts.filter(|(_, count)| *count > 0).collect();
-    if unlogged.keys().any(|name| !found.losses.unlogged_tables.contains_key(name)) {
+    let has_new = unlogged.keys().any(|name| !found.losses.unlogged_tables.contains_key(name));
+    if has_new && !ctx.settings().expendable_unlogged_tables {
         tracing::warn!(
             databases = unlogged.keys().map(String::as_str).collect::<Vec<_>>().join(", "),
             "unlogged tables are not replicated, and are empty after a failover or switchover; use ALTER TABLE ... SET \

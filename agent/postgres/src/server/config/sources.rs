@@ -52,6 +52,9 @@ pub(crate) enum Sources<'a> {
 impl Settings {
     /// Writes the file. It takes effect at the next reload.
     pub(crate) async fn write_sources(&self, sources: &Sources<'_>) -> Result<(), Error> {
+        if matches!(sources, Sources::Open { .. }) && self.keeps_unlogged()? {
+            self.discard_unlogged().await?;
+        }
         if self.has_sources(sources)? {
             return Ok(());
         }

@@ -24,6 +24,8 @@ use std::path::PathBuf;
 /// The first line of a generated `pg_ident.conf`. It is compared when the file is read back.
 const IDENT_HEADER: &str = "# Written by primacy.\n";
 
+const RECOVERY_END: &str = "recovery_end_command";
+
 /// Parameters that the agent manages. A value set by the user would break its operation.
 const MANAGED_PARAMETERS: [&str; 8] = [
     "hba_file",
@@ -213,6 +215,8 @@ impl Settings {
         if self.has(Feature::PromoteTriggerFile) {
             parameters.insert("promote_trigger_file", "");
         }
+        let recovery_end = self.recovery_end_command(parameters.get(RECOVERY_END).copied());
+        parameters.extend(recovery_end.as_deref().map(|command| (RECOVERY_END, command)));
         let sockets = sockets.iter().filter(|directory| **directory != self.run_dir);
         let port = self.port.to_string();
         let sockets = self.socket_list(sockets);

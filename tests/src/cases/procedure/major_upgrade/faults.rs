@@ -60,7 +60,6 @@ pub(super) fn mistakes(cluster: &Cluster) -> Result<()> {
             "the database closed accepts no connections",
             "DROP DATABASE closed",
         ),
-        ("CREATE UNLOGGED TABLE cache ()", "public.cache in database postgres", "DROP TABLE cache"),
         (
             "ALTER DATABASE template0 ALLOW_CONNECTIONS true",
             "template0 accepts connections",

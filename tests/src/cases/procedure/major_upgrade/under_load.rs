@@ -105,7 +105,7 @@ pub(super) fn completely(cluster: &Cluster) -> Result<()> {
     let kept = "SELECT nextval('counter'), current_setting('temp_buffers'), (SELECT count(*) FROM cache), \
                 (SELECT count(*) FROM pg_stats WHERE tablename = 'mixed')";
     ensure!(
-        a.sql(kept)? == "78|9MB|0|2",
+        a.sql(kept)? == "78|9MB|1|2",
         "the sequence, the setting, the unlogged rows and the statistics are {}",
         a.sql(kept)?
     );
