@@ -29,9 +29,15 @@ pub(crate) fn is_guard_armed(state: &State, now: Time) -> bool {
 }
 
 /// Whether the cached lease record still describes the lease that this agent holds.
+///
+/// A restored store reissues revisions, so the watch can omit another member's claim of the same epoch, and deliver only its activation.
 pub(crate) fn owns_record(state: &State) -> bool {
     let (Some(lease), Some(record)) = (state.lease.get(), state.store.lease_record()) else { return false };
-    record.epoch == lease.epoch && record.nonce == lease.nonce && record.boot == state.ids.incarnation()
+    let is_own =
+        record.epoch == lease.epoch && record.nonce == lease.nonce && record.boot == state.ids.incarnation();
+    let activated =
+        state.store.quorum_record().filter(|it| it.epoch == lease.epoch && !state.lease.is_standby());
+    is_own && activated.is_none_or(|it| it.leader == record.holder)
 }
 
 /// Whether the store names this member, on this machine, as the leader. No other member can have been elected then, and
