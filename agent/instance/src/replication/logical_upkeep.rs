@@ -41,6 +41,8 @@ struct Memory {
     /// This primary has had the slot.
     seen: bool,
     check: CopyCheck,
+    /// The position to which the copy was last advanced a second time.
+    repeated: Lsn,
     retry_at: Time,
     log: LogRateLimiter,
 }
@@ -197,6 +199,9 @@ impl LogicalUpkeep {
                     && !memory.advance(ctx, name, copy, target).await
                 {
                     step = CopyStep::Copy;
+                }
+                if step == CopyStep::Keep {
+                    memory.release_wal(ctx, name, copy, &original).await;
                 }
             }
             if let Some(copy) = copy.as_ref().filter(|copy| step == CopyStep::Copy && !copy.invalidated) {
@@ -380,6 +385,15 @@ impl Memory {
         };
         self.warn(name, &format!("could not {error}"));
         !matches!(&error, Error::Sql { state: Some(state), .. } if BROKEN.contains(&state.as_str()))
+    }
+
+    /// Repeats the last step of a copy that retains more WAL than its original. PostgreSQL releases most of the WAL of one step only
+    /// in the next, and the consumer may not cause another for a long time.
+    async fn release_wal(&mut self, ctx: &Context, name: &str, copy: &LogicalSlot, original: &LogicalSlot) {
+        if !copy.synced && copy.restart < original.restart && self.repeated != copy.confirmed {
+            self.repeated = copy.confirmed;
+            self.advance(ctx, name, copy, copy.confirmed).await;
+        }
     }
 
     /// Makes sure that the next start can install a copy, which then has little left to fetch.
