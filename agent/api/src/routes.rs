@@ -92,7 +92,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::GET, "/diagnostics", Operators, diagnostics::get),
         Route::new(Method::GET, "/warming", Operators, warming::get),
         Route::new(Method::POST, "/warming", Operators, warming::post),
-        Route::new(Method::GET, "/losses", Operators, switchover::losses),
+        Route::new(Method::POST, "/losses", Operators, switchover::losses),
         Route::new(Method::POST, "/switchover", Operators, switchover::post).states_outcome(),
         Route::new(Method::DELETE, "/switchover", Operators, switchover::delete),
         Route::new(Method::POST, "/failover", Operators, failover::post).states_outcome(),

@@ -118,8 +118,8 @@ async fn run_now(
     }
 }
 
-/// `GET /losses`: what a switchover from this leader would lose.
-pub(crate) async fn losses(State(api): State<Api>) -> ApiResponse {
+/// `POST /losses`: what a switchover from this leader would lose. It names tables, so it needs the same rights as the switchover.
+pub(crate) async fn losses(State(api): State<Api>, _: OptionalBody) -> ApiResponse {
     match timeout(EXAMINATION_TIMEOUT, api.status.losses.examine()).await {
         Ok(Ok(losses)) => ApiResponse::json(StatusCode::OK, &serde_json::json!(losses)),
         Ok(Err(why)) => ApiResponse::unavailable(why),

@@ -126,7 +126,8 @@ pub(super) async fn prepare(
     if requested == Requested::Switchover {
         crate::warming::before_switchover(settings, status, directory, to).await;
     }
-    let loss = LossCheck { settings, status, directory, to }.before_switchover(accepts_loss).await;
+    let check = LossCheck { settings, status, directory, to };
+    let loss = check.before_switchover(before.as_deref(), accepts_loss).await;
     if current_leader(status, directory) != before {
         return Err(leader_changed());
     }

@@ -1,13 +1,11 @@
 //! Keeps a planned change of the primary from losing a replication slot or the rows of an unlogged table.
 
-use super::execution::current_leader;
 use crate::command::request;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::store::Target;
 use primacy_core::{Name, Node};
 use primacy_member::host::clock::now;
 use primacy_member::host::escape::printable;
-use primacy_member::http;
 use primacy_member::settings::Settings;
 use primacy_member::status::StatusHandle;
 use primacy_member::status::losses::SwitchoverLosses;
@@ -51,19 +49,23 @@ impl LossCheck<'_> {
     ///
     /// # Errors
     /// The refusal, with its remedy.
-    pub(super) async fn before_switchover(&self, accepts_loss: bool) -> Result<Option<String>, String> {
-        let Some(leader) = current_leader(self.status, self.directory) else { return Ok(None) };
-        let mut candidates = self.candidates(&leader);
-        let mut found = self.examine(&leader).await;
+    pub(super) async fn before_switchover(
+        &self,
+        leader: Option<&str>,
+        accepts_loss: bool,
+    ) -> Result<Option<String>, String> {
+        let Some(leader) = leader else { return Ok(None) };
+        let mut candidates = self.candidates(leader);
+        let mut found = self.examine(leader).await;
         if let Ok(losses) = &found
             && losses.unlogged_tables.is_empty()
             && !accepts_loss
         {
-            found = self.wait_for_copies(&leader, &mut candidates, losses.clone(), COPY_WAIT).await;
+            found = self.wait_for_copies(leader, &mut candidates, losses.clone(), COPY_WAIT).await;
         }
         let loss = match found {
             Ok(losses) => describe(&losses, &candidates),
-            Err(why) => self.may_have_losses(&leader).then(|| Loss {
+            Err(why) => self.may_have_losses(leader).then(|| Loss {
                 what: format!("may lose slots or unlogged tables, which {leader} could not check ({why})"),
                 remedy: "Try again",
             }),
@@ -111,10 +113,12 @@ impl LossCheck<'_> {
         }
         let endpoint = self.directory.get().members.get(leader).and_then(Member::api_endpoint);
         let endpoint = endpoint.ok_or("its address is unknown")?;
-        let query = http::query(&self.settings.rest, &endpoint, PATH, EXAMINATION_TIMEOUT);
+        let query = request::post(self.settings, &endpoint, PATH, "{}", EXAMINATION_TIMEOUT);
         match timeout(EXAMINATION_TIMEOUT, query).await.map_err(|_| "its agent does not answer")? {
-            Ok((200, body)) => serde_json::from_str(&body).map_err(|error| error.to_string()),
-            Ok((_, body)) => Err(printable(body.trim())),
+            Ok(answer) if answer.code.is_success() => {
+                serde_json::from_str(&answer.text).map_err(|error| error.to_string())
+            }
+            Ok(answer) => Err(printable(answer.text.trim())),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -80,7 +80,7 @@ impl PatientSwitchover<'_> {
             }
             // Those transactions may have filled an unlogged table.
             let check = LossCheck { settings, status, directory, to };
-            loss = match check.before_switchover(accepts_loss).await {
+            loss = match check.before_switchover(leader, accepts_loss).await {
                 Ok(loss) => loss,
                 Err(reason) => return requested.impossible(&reason),
             };

@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 /// The most requests that wait for an examination.
 const WAITING_MAX: usize = 8;
 
-/// The body of `GET /losses`.
+/// The response to `POST /losses`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SwitchoverLosses {
