@@ -1,7 +1,7 @@
 #!/bin/sh
 # Applies a package upgrade or removal to the systemd units that run the packaged executable.
 #
-#   units upgrade   switches each running agent and guard to the installed executable, without a restart
+#   units upgrade   switches each running agent, guard and proxy to the installed executable, without a restart
 #   units remove    stops each proxy, each agent and its managed etcd, and disables the units
 set -u
 
@@ -22,6 +22,29 @@ is_packaged() {
     case $(command_of "$1") in "$program" | "$program "*) ;; *) return 1 ;; esac
 }
 
+# Whether a process of a unit runs the installed executable.
+runs_installed() {
+    for pid in $(grep -ls "/$1\$" /proc/[0-9]*/cgroup | cut -d / -f 3); do
+        [ "$(readlink "/proc/$pid/exe")" != "$program" ] || return 0
+    done
+    return 1
+}
+
+# A reload hands the ports to a new process. A restart would cut the sessions, so it is left to the operator.
+upgrade_proxy() {
+    config=$(command_of "$1")
+    if ! "$program" validate --ignore-listen-port "${config#"$program proxy "}" > /dev/null; then
+        echo "primacy: $1 keeps running the previous version. Correct the error above before its next restart or a reboot." >&2
+        return
+    fi
+    systemctl reload "$1"
+    for _ in 1 2 3 4 5; do
+        sleep 1
+        ! runs_installed "$1" || return 0
+    done
+    echo "primacy: $1 runs the previous version until 'systemctl restart $1'."
+}
+
 upgrade() {
     systemctl daemon-reload
     status=0
@@ -35,10 +58,9 @@ upgrade() {
             "then repeat 'primacy upgrade -c $config'." >&2
         status=1
     done
-    # A restart would cut the proxy's sessions, so the operator chooses the time.
     for unit in $(units --state=active primacy-proxy.service 'primacy-proxy@*.service'); do
         is_packaged "$unit" || continue
-        echo "primacy: $unit runs the previous version until 'systemctl restart $unit'."
+        upgrade_proxy "$unit"
     done
     return $status
 }

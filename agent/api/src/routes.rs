@@ -100,6 +100,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(Method::DELETE, "/restart", Operators, restart::delete),
         Route::new(Method::POST, "/reinitialize", Operators, reinitialize::post).states_outcome(),
         Route::new(Method::POST, "/reload", Operators, reload::post).states_outcome(),
+        Route::new(Method::POST, "/reconnect", Operators, pooler::reconnect),
         Route::new(Method::POST, "/failsafe", Leader, failsafe::post),
         // The configuration includes commands that all members run.
         Route::new(Method::PATCH, "/config", AuthenticatedOrPause, dynamic::change),

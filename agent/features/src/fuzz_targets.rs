@@ -27,9 +27,11 @@ pub fn pooler_message(bytes: &[u8]) {
         hyper::header::HeaderValue::from_str(key).expect("a valid header");
     }
     if let Some(report) = parse_report(&text) {
-        assert!(report.open.len().max(report.pools.len()) <= PoolerReport::ENTRIES_MAX);
+        assert!(
+            report.open.len().max(report.stalled.len()).max(report.pools.len()) <= PoolerReport::ENTRIES_MAX
+        );
         let names = report.pools.iter().flat_map(|pool| [&pool.database, &pool.user]);
-        for text in names.chain([&report.name, &report.roles]).chain(&report.problem) {
+        for text in names.chain([&report.name, &report.roles, &report.version]).chain(&report.problem) {
             assert!(text.chars().count() <= TEXT_CHARS_MAX && !text.contains(char::is_control));
         }
     }

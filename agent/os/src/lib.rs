@@ -22,6 +22,7 @@ pub mod pidfd;
 pub mod proc;
 pub mod random;
 pub mod runtime;
+pub mod shared_port;
 pub mod systemd;
 pub mod text_files;
 mod user;

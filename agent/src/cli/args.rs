@@ -64,6 +64,10 @@ pub(crate) enum Command {
     /// `primacy init`, `primacy join` and `primacy dsn --for proxy` print the complete command. This host needs neither
     /// PostgreSQL nor etcd. It receives nothing secret, except with --pooler, for which `primacy token --pooler` prints the command.
     SetupProxy(super::setup_proxy::SetupProxyArgs),
+    /// Make all poolers replace their server connections, as after a schema migration
+    ///
+    /// Clients stay connected, and open transactions finish. This ends the error "cached plan must not change result type".
+    ReconnectPoolers(ReconnectArgs),
     /// Check a configuration and its requirements on this host, without changing anything
     Validate {
         /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables, then
@@ -265,6 +269,16 @@ pub(crate) struct TokenArgs {
     /// Revoke all tokens that have been issued, instead of printing a new one
     #[arg(long, conflicts_with = "ttl")]
     pub revoke: bool,
+    /// Output format
+    #[arg(short = 'o', long = "format", default_value = "pretty")]
+    pub output: provision::Format,
+}
+
+/// The arguments of `reconnect-poolers`.
+#[derive(Debug, Args)]
+pub(crate) struct ReconnectArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
     /// Output format
     #[arg(short = 'o', long = "format", default_value = "pretty")]
     pub output: provision::Format,

@@ -31,6 +31,7 @@ mod procedure;
 mod provision;
 mod proxy;
 mod query;
+mod reconnect_poolers;
 mod reinit;
 mod reload;
 mod replace_pods;
@@ -72,6 +73,7 @@ pub(crate) async fn run(command: Command) -> Code {
         }
         Command::Proxy(args) => proxy::run(&args).await,
         Command::SetupProxy(args) => setup_proxy::run(&args).await,
+        Command::ReconnectPoolers(args) => reconnect_poolers::run(&args).await,
         Command::Init(args) => init::run(&args).await,
         Command::Join(args) => join::run(&args).await,
         Command::Token(args) => token::run(&args).await,

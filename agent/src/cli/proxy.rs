@@ -54,7 +54,7 @@ pub(super) async fn run(args: &ProxyArgs) -> Result<(), Failure> {
     for key in settings.unknown.iter().filter(|_| settings.client_only) {
         notify(&format!("warning: ignoring {key}"));
     }
-    Ok(proxy::standalone::run_configured(configuration, use_store, || Ok(args.read()?.0)).await?)
+    Ok(proxy::standalone::run(configuration, use_store, || Ok(args.read()?.0)).await?)
 }
 
 /// Checks the file of a standalone proxy. Returns `None` if it is a member's file or has no `proxy` section.
@@ -87,7 +87,7 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
     if let Some(pooler) = &pooler {
         problems.extend(check_pooler(&settings, pooler).await);
     }
-    let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
+    let pooled = pooler.iter().flat_map(PoolerSettings::addresses);
     for (key, address) in settings.proxy.ports.addresses().chain(pooled).filter(|_| !ignore_ports) {
         match sockets::bind(key, address).await {
             Ok(socket) => sockets.push(socket),
@@ -143,7 +143,7 @@ impl ProxyArgs {
             http::tls_client(&settings.rest).map_err(|error| format!("ctl: TLS: {error}"))?;
         }
         let pooler = PoolerSettings::read(&section).map_err(|errors| errors.join("\n"))?;
-        Ok((Configuration::new(Settings { proxy, ..settings }, pooler), use_store))
+        Ok((Configuration { settings: Settings { proxy, ..settings }, pooler }, use_store))
     }
 
     fn apply_to(&self, section: &Value) -> Value {

@@ -2,8 +2,9 @@
 
 use super::failure::Failure;
 use super::provision::{Format, endpoint, quoted, read_secret};
-use super::terminal::{print, prompt};
+use super::terminal::{notify, print, prompt};
 use primacy_features::credentials::pki::{Pin, Token};
+use primacy_features::pooler::Version;
 use primacy_features::setup::connection_string::Target;
 use primacy_features::setup::pooler::{NewPooler, Pooled, PoolerProgram};
 use primacy_features::setup::proxy::{Created, NewProxy, ProxyFiles};
@@ -11,18 +12,6 @@ use primacy_features::setup::service;
 use primacy_member::settings::{Address, Endpoint, ProxySettings};
 use serde_json::json;
 use std::path::{Path, PathBuf};
-
-const WITHOUT_PREPARED_STATEMENTS: &str = "\
-Prepared statements need PgBouncer 1.21 or later. With this one, turn them off in the driver:
-
-  psycopg         prepare_threshold=None
-  pgJDBC          prepareThreshold=0, as in the string above
-  node-postgres   no `name` in a query
-  pgx 5           default_query_exec_mode=exec
-  pgx 4           prefer_simple_protocol=true
-  asyncpg         statement_cache_size=0, and a transaction around each query
-
-";
 
 /// The arguments of `setup-proxy`.
 #[derive(Debug, clap::Args)]
@@ -48,8 +37,8 @@ pub(crate) struct SetupProxyArgs {
     /// Also run a private PgBouncer in transaction mode, whose clients see no error in a planned change
     #[arg(long)]
     pooler: bool,
-    /// The pooler's port on 127.0.0.1 [default: --port plus 3]
-    #[arg(long, value_name = "PORT", requires = "pooler", value_parser = clap::value_parser!(u16).range(1024..))]
+    /// The pooler's port on 127.0.0.1; the next one leads to the standbys [default: --port plus 3]
+    #[arg(long, value_name = "PORT", requires = "pooler", value_parser = clap::value_parser!(u16).range(1024..65535))]
     pooler_port: Option<u16>,
     /// PgBouncer's executable [default: the one that is installed]
     #[arg(long, value_name = "FILE", requires = "pooler")]
@@ -85,7 +74,14 @@ pub(super) async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
             ),
         });
     }
-    let created = files.create_with(&args.members, args.fingerprint, &args.new_proxy()?).await?;
+    let created = files.create(&args.members, args.fingerprint, &args.new_proxy()?).await?;
+    if let Some(pooled) = created.pooled.as_ref().filter(|pooled| pooled.version < Version::ISOLATES_ROLES) {
+        notify(&format!(
+            "warning: PgBouncer {} lets a client run SQL as another pooled role (CVE-2026-145683); install {} or later",
+            pooled.version,
+            Version::ISOLATES_ROLES
+        ));
+    }
     let unit = service::proxy_unit(config);
     let state = match &unit {
         Some(unit) => start(unit, &created, args.no_start).await?,
@@ -104,10 +100,10 @@ pub(super) async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
         "scope": created.scope, "config": config, "ca": ca, "unit": unit, "started": started,
         "libpq": target.libpq(), "uri": target.uri(), "jdbc": target.jdbc(),
     });
-    if let Some(Pooled { target, version, prepares_statements, .. }) = &created.pooled {
+    if let Some(Pooled { address, target, version, .. }) = &created.pooled {
         object["pooler"] = json!({
             "libpq": target.libpq(), "uri": target.uri(), "jdbc": target.jdbc(),
-            "version": version, "prepared_statements": prepares_statements,
+            "version": version.to_string(), "prepared_statements": true, "read_only_port": address.port + 1,
         });
     }
     print(&format!("{object:#}"))
@@ -120,7 +116,7 @@ impl SetupProxyArgs {
         new.site.clone_from(&self.site);
         if self.pooler {
             let program = PoolerProgram::find(self.pgbouncer.as_deref())?;
-            let port = self.pooler_port.or(self.port.checked_add(3));
+            let port = self.pooler_port.or(self.port.checked_add(3)).filter(|port| *port < u16::MAX);
             let port = port.ok_or_else(|| Failure::not_done("--port is too high; pass --pooler-port"))?;
             new.pooler = Some(NewPooler::new(program, port, self.read_token()?));
         }
@@ -167,12 +163,13 @@ fn summary(created: &Created, state: &str, read_only: u16) -> String {
     let Some(pooled) = &created.pooled else {
         return format!("{head} {standbys}\n\n{}", strings(&created.target));
     };
-    let drivers = if pooled.prepares_statements { "" } else { WITHOUT_PREPARED_STATEMENTS };
     format!(
-        "{head} They lead through PgBouncer {} in transaction mode, and see no error in a planned change.\n\n{}\n\n{drivers}\
+        "{head} They lead through PgBouncer {} in transaction mode, and see no error in a planned change. Port {} \
+         leads to the standbys instead.\n\n{}\n\n\
          Superusers, and sessions that need SET, LISTEN, temporary tables or session-level advisory locks, use the unpooled \
          port. {standbys}\n\n{}",
         pooled.version,
+        pooled.address.port + 1,
         strings(&pooled.target),
         strings(&created.target)
     )

@@ -1,7 +1,9 @@
 //! An application's host with a proxy and its pooler, set up as `docs/operations/pooler.md` says.
 
+use crate::system::postgres;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
@@ -9,7 +11,7 @@ use serde::Deserialize;
 use super::{LOGIN, Route};
 use crate::cluster::{Cluster, Node, TIMEOUT};
 use crate::lab::program::Program;
-use crate::lab::shell::{Job, Output, Shell, retry};
+use crate::lab::shell::{Job, Output, Shell, retry, wait_until};
 
 /// The proxy's file, in the host's home directory.
 const FILE: &str = "pooler/proxy.yml";
@@ -30,7 +32,6 @@ struct Printed {
 #[derive(Deserialize)]
 struct Pooled {
     version: String,
-    prepared_statements: bool,
     #[serde(flatten)]
     route: Route,
 }
@@ -43,7 +44,6 @@ pub(crate) struct PoolerHost {
     pub unpooled: Route,
     /// PgBouncer's version.
     pub version: String,
-    pub prepares_statements: bool,
     agent: PathBuf,
 }
 
@@ -51,32 +51,24 @@ impl PoolerHost {
     /// The pooled port.
     pub(crate) const PORT: u16 = 5003;
 
-    /// Sets up the host of `shell` with the installed PgBouncer or the given one, and starts the proxy in place of systemd.
-    pub(crate) fn start(
-        cluster: &Cluster,
-        shell: Shell,
-        member: &Node,
-        pgbouncer: Option<&Path>,
-    ) -> Result<PoolerHost> {
+    /// The pooled port for reads.
+    pub(crate) const READ_PORT: u16 = 5004;
+
+    /// Sets up the host of `shell`, and starts the proxy in place of systemd.
+    pub(crate) fn start(cluster: &Cluster, shell: Shell, member: &Node) -> Result<PoolerHost> {
         let agent = cluster.lab().agent();
-        let program = pgbouncer.map(|path| format!("--pgbouncer {}", path.display())).unwrap_or_default();
-        shell.sh("rm -rf pooler primacy-pooler-*")?;
-        let options = format!("{program} --http 127.0.0.1:5002 --no-start -o json > pooler.json");
+        shell.sh("rm -rf pooler primacy-pooler-* primacy-reads-*")?;
+        let pgbouncer = postgres::newest_pgbouncer()?;
+        let options = format!(
+            "--pgbouncer {} --http 127.0.0.1:5002 --no-start -o json > pooler.json",
+            pgbouncer.display()
+        );
         PoolerHost::set_up(&shell, &agent, member, &options)?.checked()?;
         let printed = fs::read_to_string(shell.home().join("pooler.json"))?;
-        let Pooled { version, prepared_statements, route } =
-            serde_json::from_str::<Printed>(&printed)?.pooler;
+        let Pooled { version, route } = serde_json::from_str::<Printed>(&printed)?.pooler;
         let proxy = spawn_proxy(&shell, &agent)?;
         let unpooled = serde_json::from_str(&printed)?;
-        Ok(PoolerHost {
-            shell,
-            proxy,
-            pooled: route,
-            unpooled,
-            version,
-            prepares_statements: prepared_statements,
-            agent,
-        })
+        Ok(PoolerHost { shell, proxy, pooled: route, unpooled, version, agent })
     }
 
     /// Runs the command that `primacy token --pooler` prints, with further `options`, and with the token on its input.
@@ -128,9 +120,26 @@ impl PoolerHost {
 
     /// Commits 50 transactions per second through the pooler until one fails, after which the job ends.
     pub(crate) fn spawn_writer(&self) -> Result<Job> {
-        fs::write(self.shell.home().join("writer.sql"), "BEGIN;\nSELECT txid_current();\nCOMMIT;\n")?;
-        let command = format!("env {LOGIN} pgbench -n -c1 -R50 -T100000 -f writer.sql");
-        self.shell.spawn(&command.split(' ').chain([self.pooled.libpq.as_str()]).collect::<Vec<_>>())
+        self.spawn_pgbench("", "-c1 -R50", "BEGIN;\nSELECT txid_current();\nCOMMIT;\n")
+    }
+
+    /// Repeats `script` with pgbench's `options`. `login` overrides parts of the connection string. A failed request ends its client.
+    pub(crate) fn spawn_pgbench(&self, login: &str, options: &str, script: &str) -> Result<Job> {
+        static SCRIPTS: AtomicU64 = AtomicU64::new(0);
+        let file = format!("script-{}.sql", SCRIPTS.fetch_add(1, Ordering::Relaxed));
+        fs::write(self.shell.home().join(&file), script)?;
+        let command = format!("env {LOGIN} pgbench -n {options} -T100000 -f {file}");
+        let conninfo = format!("{} {login}", self.pooled.libpq);
+        self.shell.spawn(&command.split(' ').chain([conninfo.as_str()]).collect::<Vec<_>>())
+    }
+
+    /// Replaces the proxy's process, and waits until the new one has the ports.
+    pub(crate) fn hand_over(&self, signal: &str) -> Result<()> {
+        let handovers = || self.proxy.job.text().matches("the new process has taken over").count();
+        let before = handovers();
+        self.proxy.signal(signal)?;
+        wait_until("a new process serves", TIMEOUT, || Ok(handovers() > before))
+            .with_context(|| self.proxy.job.text())
     }
 
     /// The sum of the samples of `primacy_proxy_NAME`.

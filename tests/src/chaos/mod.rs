@@ -14,7 +14,7 @@
 pub mod life;
 mod losses;
 pub mod plan;
-mod random;
+pub(crate) mod random;
 pub mod report;
 mod restore;
 mod run;

@@ -3,11 +3,11 @@
 
 /// A SplitMix64 generator.
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
     /// Creates the generator for one of the independent sequences of `seed`.
-    pub(super) fn new(seed: u64, sequence: u64) -> Random {
+    pub(crate) fn new(seed: u64, sequence: u64) -> Random {
         let mut random = Random(seed);
         let start = random.next();
         let mut random = Random(start ^ sequence.wrapping_mul(0xd134_2543_de82_ef95));
@@ -24,12 +24,12 @@ impl Random {
     }
 
     /// A number in `from..to`.
-    pub(super) fn between(&mut self, from: u64, to: u64) -> u64 {
+    pub(crate) fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.next() % (to - from)
     }
 
     /// Returns true with a probability of `chance` percent.
-    pub(super) fn percent(&mut self, chance: u64) -> bool {
+    pub(crate) fn percent(&mut self, chance: u64) -> bool {
         self.between(0, 100) < chance
     }
 

@@ -1,14 +1,16 @@
 //! Follows the manual's quick start, with the commands on the page itself.
 
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
 use super::cluster::MAIN;
-use super::hosts::{Hosts, TIMEOUT, in_parallel};
+use super::hosts::{Host, Hosts, TIMEOUT, in_parallel};
 use super::workload::{self, PASSWORD};
 use crate::lab::shell::wait_until;
-use crate::system::paths;
+use crate::system::{paths, postgres};
 
 const PAGE: &str = "docs/getting-started/quick-start.md";
 
@@ -86,7 +88,7 @@ pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
     Ok("with verify-full, also through the template unit".to_owned())
 }
 
-/// Sets up a pooler in the unit's sandbox, replaces its lost key, and restarts it during a transaction.
+/// Sets up a pooler in the unit's sandbox, replaces its lost key, upgrades it, and restarts it during a transaction.
 pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
     const UNIT: &str = "primacy-proxy@pool";
     let [first, _, host] = &hosts.all;
@@ -95,11 +97,19 @@ pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
     let command = printed.lines().find(|line| line.contains("setup-proxy")).context("no command")?;
     let token = printed.split_whitespace().next_back().context("no token")?;
     let command = format!("umask 077; echo {token} | {command} -c /etc/primacy/proxy-pool.yml --port 6010");
-    let output = host.sh_as_user(&command)?;
+    let refusal = host.sh_as_user(&format!("! {{ {command}; }} 2>&1"))?;
+    ensure!(refusal.contains("apt.postgresql.org"), "Debian's PgBouncer is too old: {refusal}");
+    let output = host.sh_as_user(&format!("{command} --pgbouncer {}", copy_pgbouncer(host)?.display()))?;
     let string = output.lines().find(|line| line.contains("host=")).with_context(|| output.clone())?;
     let psql = format!("psql -XAtw '{string} user=app password={PASSWORD}'");
     host.sh("ls /run/primacy-proxy-pool/*/roles.txt; rm /etc/primacy/proxy-pool-pooler.key")?;
     host.sh_as_user(&format!("{command} --update-ca"))?;
+    host.sh(&format!(
+        "{psql} -c '\\! sleep 8' -c 'SELECT 1' & sleep 1
+         cp /usr/bin/primacy /usr/bin/primacy.new; mv /usr/bin/primacy.new /usr/bin/primacy; systemctl reload {UNIT}
+         while kill -0 $! 2> /dev/null; do {psql} -c 'SELECT 1'; done; wait $!
+         journalctl -u {UNIT} | grep 'the new process has taken over'"
+    ))?;
     host.sh(&format!("{psql} -c 'SELECT pg_sleep(3)' & sleep 1; systemctl restart {UNIT}; wait $!"))?;
     wait_until("the pooler serves again", TIMEOUT, || {
         Ok(host.sh_as_user(&format!("{psql} -c 'SELECT pg_is_in_recovery()'"))? == "f")
@@ -109,7 +119,18 @@ pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
         Ok(report.contains(":6010: the proxy reaches the primary") && report.contains(":6013: app in "))
     })?;
     host.sh(&format!("systemctl disable --now {UNIT}; rm -r /etc/systemd/system/{UNIT}.service.d"))?;
-    Ok("a restart has let the open transaction finish".to_owned())
+    Ok("an upgrade has refused no client, and a restart has let the open transaction finish".to_owned())
+}
+
+/// Gives the host a recent PgBouncer, at the same path as on this machine. The hosts reach no package repository that has one.
+fn copy_pgbouncer(host: &Host) -> Result<PathBuf> {
+    let program = postgres::newest_pgbouncer()?;
+    let prefix = program.ancestors().nth(2).context("no directory")?;
+    let mut pack = Command::new("tar").arg("-cP").arg(prefix).stdout(Stdio::piped()).spawn()?;
+    let unpacked =
+        host.enter()?.args(["tar", "-xP"]).stdin(pack.stdout.take().context("no output")?).status()?;
+    ensure!(pack.wait()?.success() && unpacked.success(), "could not copy {}", prefix.display());
+    Ok(program)
 }
 
 #[cfg(test)]

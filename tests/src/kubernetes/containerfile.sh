@@ -1,9 +1,10 @@
 # shellcheck shell=sh
 # Builds an image archive from the Containerfile. No registry is needed: debootstrap makes the base, and the .deb has only the agent.
-# Arguments: the directory for cached layers, the agent, the archive, the image's name, and further options of `buildah build`.
+# Arguments: the directory for cached layers, the agent, the archive, the image's name, an unpacked PgBouncer, and further options of
+# `buildah build`. That PgBouncer takes the place of the one from apt.postgresql.org.
 set -eu
-cache=$1 agent=$2 archive=$3 name=$4
-shift 4
+cache=$1 agent=$2 archive=$3 name=$4 pgbouncer=$5
+shift 5
 work=$archive.d
 trap 'rm -rf --one-file-system "$work"' EXIT
 umask 022
@@ -28,10 +29,14 @@ if ! builder inspect --type image localhost/debian > /dev/null 2>&1; then
 fi
 
 strip -o "$work/package/usr/bin/primacy" "$agent"
+cp -a --parents "${pgbouncer%/bin/pgbouncer}" "$work/package"
+mkdir -p "$work/package/usr/local/sbin"
+ln -s "$pgbouncer" "$work/package/usr/local/sbin"
 printf 'Package: primacy\nVersion: 0\nArchitecture: all\nDepends: postgresql-common\nMaintainer: none\nDescription: the agent\n' \
     > "$work/package/DEBIAN/control"
 SOURCE_DATE_EPOCH=0 dpkg-deb -Znone --build "$work/package" "$work/context/primacy_0.deb"
-builder build --layers --pull-never --build-arg BASE=localhost/debian --file agent/packaging/Containerfile --tag "$name" "$@" "$work/context"
+builder build --layers --pull-never --build-arg BASE=localhost/debian --build-arg PGBOUNCER=false \
+    --file agent/packaging/Containerfile --tag "$name" "$@" "$work/context"
 builder push "$name" "docker-archive:$archive:$name"
 # The layers of earlier agents are no longer needed.
 builder rmi --prune

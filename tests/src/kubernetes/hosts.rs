@@ -290,6 +290,7 @@ impl Hosts {
             .args([agent, &archive]);
         build
             .arg(format!("localhost/primacy:{tag}"))
+            .arg(crate::system::postgres::newest_pgbouncer()?)
             .args(arguments.iter().map(|it| format!("--build-arg={it}")));
         build.current_dir(source);
         capture(build).with_context(|| format!("build the image primacy:{tag}"))?;

@@ -57,12 +57,14 @@ pub(crate) async fn get(
     let mut node = api.status.node_changed.subscribe();
     let mut request = poolers.request.subscribe();
     let mut roles = poolers.roles.subscribe();
+    let mut reconnect = poolers.reconnect.subscribe();
     let mut answer = current_answer(&api, report.as_ref());
     while parameter("seen") == Some(answer.version.as_str()) && answer.roles.is_none() {
         tokio::select! {
             _ = node.changed() => {}
             _ = request.changed() => {}
             _ = roles.changed() => {}
+            _ = reconnect.changed() => {}
             () = sleep_until(end) => break,
         }
         answer = current_answer(&api, report.as_ref());
@@ -73,6 +75,16 @@ pub(crate) async fn get(
         answer.outdated = outdated.map(|seen| seen.report.name).collect();
     }
     Ok(ApiResponse::json(StatusCode::OK, &json!(answer)))
+}
+
+/// `POST /reconnect`: has the poolers replace their server connections.
+pub(crate) async fn reconnect(State(api): State<Api>) -> ApiResult {
+    if !api.status.node_is(|node| node.is_primary(now()) || node.is_standby_leader(now())) {
+        return Err(ApiResponse::unavailable(
+            "the poolers report only to the leader; send the request there",
+        ));
+    }
+    Ok(ApiResponse::json(StatusCode::OK, &json!(api.poolers.reconnect().await)))
 }
 
 async fn judge_key(api: &Api, headers: &HeaderMap) -> Result<KeyState, ApiResponse> {
@@ -99,7 +111,10 @@ fn current_answer(api: &Api, report: Option<&PoolerReport>) -> PoolerAnswer {
         answer.announcement = Announcement::of(&node, now(), drain);
     }
     let mut hasher = DefaultHasher::new();
-    answer.announcement.hash(&mut hasher);
+    answer.reconnect = *poolers.reconnect.borrow();
+    let stalled = report.iter().flat_map(|report| report.stalled.iter().copied());
+    answer.ended = stalled.filter(|pid| poolers.ended.borrow().contains(pid)).collect();
+    (answer.announcement, answer.reconnect).hash(&mut hasher);
     answer.version = format!("{:016x}", hasher.finish());
     let roles = poolers.roles.borrow().clone();
     answer.roles =

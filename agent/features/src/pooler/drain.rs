@@ -3,7 +3,7 @@
 //! A drain covers the instances of `primacy.pgbouncer` too. Only a report with a valid key can delay or postpone a shutdown.
 
 use super::instances::PgBouncers;
-use super::protocol::{KeyState, PoolerReport, Roles, SeenPooler};
+use super::protocol::{KeyState, PoolerReport, Reconnection, Roles, SeenPooler};
 use futures_util::future::join_all;
 use primacy_core::Span;
 use primacy_core::policy::pooler::DrainRequest;
@@ -20,6 +20,9 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// How long a report is kept. A drain can wait for its sender until then.
 const MEMORY: Duration = Duration::from_secs(90);
+
+/// A pooler waits for a moment without logins, and reports the result with its next request.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most reports without a valid key that are kept.
 const REFUSED_MAX: usize = 256;
@@ -51,6 +54,10 @@ pub struct Poolers {
     pub open: watch::Sender<OpenTransactions>,
     /// The present roles, while this member is the leader and has poolers.
     pub roles: watch::Sender<Option<Arc<Roles>>>,
+    /// The poolers' [stalled](Poolers::stalled) processes that the server does not have.
+    pub ended: watch::Sender<BTreeSet<u32>>,
+    /// The ID of the latest request for new server connections.
+    pub reconnect: watch::Sender<u64>,
     accepted: watch::Sender<BTreeMap<u64, Entry>>,
     refused: watch::Sender<BTreeMap<u64, Entry>>,
 }
@@ -91,6 +98,28 @@ impl Poolers {
         }
     }
 
+    /// The server processes whose results wait for a pooled client to read them.
+    pub(crate) fn stalled(&self) -> BTreeSet<u32> {
+        self.accepted.borrow().values().flat_map(|entry| entry.seen.report.stalled.iter().copied()).collect()
+    }
+
+    /// Has the poolers of the proxies replace their server connections, and waits for their confirmations.
+    pub async fn reconnect(&self) -> Reconnection {
+        let id = request_id();
+        self.reconnect.send_replace(id);
+        let is_done = |report: &PoolerReport| report.reconnected >= id;
+        let are_done = |all: &BTreeMap<u64, Entry>| {
+            recent(all).values().all(|seen| is_done(&seen.report) || !seen.report.is_running)
+        };
+        drop(timeout(RECONNECT_TIMEOUT, self.accepted.subscribe().wait_for(are_done)).await);
+        let mut result = Reconnection::default();
+        for SeenPooler { report, .. } in self.recent().into_iter().filter(|seen| seen.report.is_running) {
+            let names = if is_done(&report) { &mut result.reconnected } else { &mut result.unconfirmed };
+            names.push(report.name);
+        }
+        result
+    }
+
     /// Adds the processes whose transactions have outlasted the drain `request`, unless another one has begun.
     pub fn note_open(&self, request: u64, pids: &[u32]) {
         self.open.send_if_modified(|open| {
@@ -111,7 +140,7 @@ impl Poolers {
     /// Has all poolers paused, and waits for their open transactions. With a `limit`, the wait ends at the first one that outlasts
     /// it. Returns the server processes of those that remain.
     pub async fn drain(&self, limit: Option<Span>) -> BTreeSet<u32> {
-        let id = jiff::Timestamp::now().as_microsecond().unsigned_abs();
+        let id = request_id();
         self.announce(DrainRequest::new(id, limit));
         let _announced = Clears(&self.request);
         let running = recent(&self.accepted.borrow()).into_values().filter(|seen| seen.report.is_running);
@@ -139,6 +168,10 @@ impl Poolers {
             );
         }
     }
+}
+
+fn request_id() -> u64 {
+    jiff::Timestamp::now().as_microsecond().unsigned_abs()
 }
 
 /// Clears a value when it is dropped, also if its task is cancelled.

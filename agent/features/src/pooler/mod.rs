@@ -22,6 +22,7 @@ pub mod protocol;
 mod query;
 mod roles;
 
+pub use control::{INSTALL_PGBOUNCER, Version};
 pub use keys::configured_keys;
 pub use query::running_poolers;
 pub use roles::publish_roles;

@@ -2,6 +2,8 @@
 
 use primacy_core::policy::pooler::Announcement;
 use primacy_member::host::escape::printable;
+use primacy_member::host::secret;
+use primacy_postgres::PooledRoles;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -34,6 +36,16 @@ pub struct PoolerReport {
     pub roles: String,
     /// The pools with the most clients.
     pub pools: Vec<Pool>,
+    /// PgBouncer's version; empty before its first start, and from a proxy of 0.4.0.
+    pub version: String,
+    /// It leads to the standbys.
+    pub is_read_only: bool,
+    /// A newer process of the proxy gets the new clients.
+    pub is_replaced: bool,
+    /// The server processes whose results wait for a client to read them.
+    pub stalled: Vec<u32>,
+    /// The last [`PoolerAnswer::reconnect`] that it has completed.
+    pub reconnected: u64,
 }
 
 impl PoolerReport {
@@ -86,6 +98,19 @@ pub struct PoolerAnswer {
     pub is_key_outgoing: bool,
     /// The names of the running poolers that use such a key, or one that is no longer valid.
     pub outdated: Vec<String>,
+    /// The [stalled](PoolerReport::stalled) processes that the server does not have. Their clients are to be disconnected.
+    pub ended: Vec<u32>,
+    /// The ID of the latest `POST /reconnect`, which asks for new server connections; 0 if there has been none.
+    pub reconnect: u64,
+}
+
+/// The response to `POST /reconnect`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reconnection {
+    /// The names of the poolers whose next transactions get new server connections.
+    pub reconnected: Vec<String>,
+    /// The names of the running poolers that have not confirmed that.
+    pub unconfirmed: Vec<String>,
 }
 
 /// The roles that can log in through a pooler. They have no `Debug`, so that they cannot be logged by accident.
@@ -94,13 +119,32 @@ pub struct Roles {
     pub digest: String,
     /// The SCRAM verifier of each role.
     pub verifiers: BTreeMap<String, String>,
+    /// See [`PooledRoles::logins`].
+    #[serde(default)]
+    pub logins: BTreeMap<String, BTreeMap<String, i64>>,
+    /// See [`Postgres::login_configuration`](primacy_postgres::Postgres::login_configuration).
+    #[serde(default)]
+    pub configuration: i64,
 }
 
 impl Roles {
-    pub fn new(verifiers: BTreeMap<String, String>) -> Roles {
-        let digest =
-            primacy_member::host::secret::digest(serde_json::json!(verifiers).to_string().as_bytes());
-        Roles { digest, verifiers }
+    pub fn new(PooledRoles { verifiers, logins }: PooledRoles, configuration: i64) -> Roles {
+        let mut roles = Roles { digest: String::new(), verifiers, logins, configuration };
+        roles.digest = secret::digest(serde_json::json!(roles).to_string().as_bytes());
+        roles
+    }
+
+    /// Whether a session of `role` in `database` that began at the time of `earlier` can differ from a new one. The sessions of a role
+    /// that cannot log in any more continue, as they do without a pooler.
+    pub(crate) fn outdates(&self, earlier: &Roles, database: &str, role: &str) -> bool {
+        let scopes = [("", ""), (database, ""), ("", role), (database, role)];
+        let differs = |(database, role)| self.login(database, role) != earlier.login(database, role);
+        let has_changed = self.configuration != earlier.configuration || scopes.into_iter().any(differs);
+        has_changed && self.verifiers.contains_key(role)
+    }
+
+    fn login(&self, database: &str, role: &str) -> Option<&i64> {
+        self.logins.get(database)?.get(role)
     }
 }
 
@@ -129,10 +173,48 @@ pub(crate) const TEXT_CHARS_MAX: usize = 330;
 pub fn parse_report(json: &str) -> Option<PoolerReport> {
     let mut report: PoolerReport = serde_json::from_str(json).ok()?;
     report.open.truncate(PoolerReport::ENTRIES_MAX);
+    report.stalled.truncate(PoolerReport::ENTRIES_MAX);
     report.pools.truncate(PoolerReport::ENTRIES_MAX);
     let names = report.pools.iter_mut().flat_map(|pool| [&mut pool.database, &mut pool.user]);
-    for text in names.chain([&mut report.name, &mut report.roles]).chain(&mut report.problem) {
+    for text in
+        names.chain([&mut report.name, &mut report.roles, &mut report.version]).chain(&mut report.problem)
+    {
         *text = printable(text).chars().take(TEXT_CHARS_MAX).collect();
     }
     Some(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn roles(names: &[&str], logins: serde_json::Value) -> Roles {
+        let verifiers = names.iter().map(|name| (name.to_string(), String::new())).collect();
+        Roles::new(PooledRoles { verifiers, logins: serde_json::from_value(logins).expect("hashes") }, 1)
+    }
+
+    #[test]
+    fn a_change_outdates_only_the_sessions_that_it_concerns() {
+        let before = roles(&["a", "b"], json!({"": {"a": 1, "b": 1}, "x": {"": 1}, "y": {"": 1}}));
+        let outdated = |after: &Roles| {
+            let pools = [("x", "a"), ("x", "b"), ("y", "a"), ("y", "b")].into_iter();
+            let names = pools.filter(|(database, role)| after.outdates(&before, database, role));
+            names.map(|(database, role)| format!("{database}{role}")).collect::<Vec<_>>().join(" ")
+        };
+        for (names, logins, expected) in [
+            (
+                &["a", "b", "c"][..],
+                json!({"": {"a": 1, "b": 1, "c": 1}, "x": {"": 1, "c": 1}, "y": {"": 1}}),
+                "",
+            ),
+            (&["a"], json!({"": {"a": 1}, "x": {"": 1}, "y": {"": 1}}), ""),
+            (&["a", "b"], json!({"": {"a": 2, "b": 1}, "x": {"": 1}, "y": {"": 1}}), "xa ya"),
+            (&["a", "b"], json!({"": {"a": 1, "b": 1}, "x": {"": 1, "b": 1}, "y": {"": 1}}), "xb"),
+            (&["a", "b"], json!({"": {"a": 1, "b": 1}, "x": {"": 1}}), "ya yb"),
+        ] {
+            assert_eq!(outdated(&roles(names, logins)), expected);
+        }
+        assert_eq!(outdated(&Roles { configuration: 2, ..before.clone() }), "xa xb ya yb");
+    }
 }

@@ -1,5 +1,6 @@
 //! The proxy inside an agent. It has its own threads, and none of its failures stops the agent.
 
+use super::handover::Sockets;
 use super::service::Service;
 use primacy_member::host::clock::now;
 use primacy_member::host::tasks::spawn_permanent;
@@ -40,13 +41,19 @@ async fn run(settings: &LiveSettings) {
     let mut reloads = settings.subscribe();
     let failures = LogRateLimiter::default();
     while reloads.wait_for(is_wanted).await.is_ok() {
-        match Service::start(settings, true, RESERVED_FILES + primacy_os::open_files::for_http_port()).await {
-            Ok(service) => {
+        let reserved_files = RESERVED_FILES + primacy_os::open_files::for_http_port();
+        match Service::start(settings, true, reserved_files, Sockets::new()).await {
+            Ok(mut service) => {
                 let mut applied = settings.get().proxy.clone();
                 while reloads.changed().await.is_ok() && is_wanted(&settings.get()) {
                     let latest = settings.get().proxy.clone();
                     if latest != applied {
                         service.reload(&latest.ports);
+                        if service.is_outdated(&latest.ports) {
+                            tracing::warn!(
+                                "proxy: changes of read_write, read_only, http, balance and threads need a restart"
+                            );
+                        }
                         applied = latest;
                     }
                 }

@@ -1,7 +1,7 @@
 //! The proxy's HTTP interface: Prometheus metrics and health checks.
 
 use crate::pooler::managed::{self, Health};
-use crate::routing::discovery::{Destinations, Servers};
+use crate::routing::discovery::{Destinations, Port};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -28,32 +28,6 @@ const PORT_METRICS: [PortMetric; 9] = [
     ("cancel_requests_total", "Unencrypted cancel requests", |it| it.cancel_requests_total as f64),
 ];
 
-/// A port for clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Port {
-    ReadWrite,
-    ReadOnly,
-}
-
-impl Port {
-    pub(super) const ALL: [Port; 2] = [Port::ReadWrite, Port::ReadOnly];
-
-    /// The port's key in the configuration, and its name in metrics and the log.
-    pub(super) fn label(self) -> &'static str {
-        match self {
-            Port::ReadWrite => "read_write",
-            Port::ReadOnly => "read_only",
-        }
-    }
-
-    pub(super) fn servers(self, destinations: &Destinations) -> &Servers {
-        match self {
-            Port::ReadWrite => &destinations.read_write,
-            Port::ReadOnly => &destinations.read_only,
-        }
-    }
-}
-
 /// The state of a running proxy.
 pub(super) struct Monitor {
     pub(super) scope: String,
@@ -62,8 +36,8 @@ pub(super) struct Monitor {
     pub(super) ports: Vec<Port>,
     pub(super) destinations: watch::Receiver<Destinations>,
     pub(super) is_draining: AtomicBool,
-    /// Set if the proxy has a pooler.
-    pub(super) pooler: OnceLock<watch::Receiver<Health>>,
+    /// The poolers, each with the port that it is in front of.
+    pub(super) poolers: OnceLock<Vec<(Port, watch::Receiver<Health>)>>,
 }
 
 impl Monitor {
@@ -78,12 +52,16 @@ impl Monitor {
         let metrics = |State(monitor): State<Arc<Monitor>>| async move {
             ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], monitor.metrics())
         };
-        let pooler = |State(monitor): State<Arc<Monitor>>| async move {
-            let is_running = monitor.pooler.get().is_some_and(|health| health.borrow().is_running);
-            if is_running { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+        let pooler = |wanted: Port| {
+            any(move |State(monitor): State<Arc<Monitor>>| async move {
+                let mut poolers = monitor.poolers.get().into_iter().flatten();
+                let is_running = poolers.any(|(port, health)| *port == wanted && health.borrow().is_running);
+                if is_running { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+            })
         };
         Router::new()
-            .route("/pooler", any(pooler))
+            .route("/pooler", pooler(Port::ReadWrite))
+            .route("/pooler-read-only", pooler(Port::ReadOnly))
             .route("/health", check(None))
             .route("/read-write", check(Some(Port::ReadWrite)))
             .route("/read-only", check(Some(Port::ReadOnly)))
@@ -135,8 +113,8 @@ impl Monitor {
         destinations.store_reachable.into_iter().for_each(|reachable| page.sample(&[], u8::from(reachable)));
         page.put("epoch", "Epoch of the newest known leader", destinations.epoch);
         page.put("max_connections", "Connection limit in effect", self.proxy.max_connections());
-        if let Some(health) = self.pooler.get() {
-            managed::add_metrics(&mut page, &health.borrow());
+        for (port, health) in self.poolers.get().into_iter().flatten() {
+            managed::add_metrics(&mut page, *port, &health.borrow());
         }
         page.text
     }

@@ -1,6 +1,7 @@
 //! Checks whether the read-write port can serve a client, for the report that the agents pass on to `primacy doctor`.
 
-use super::monitoring::{Monitor, Port};
+use super::monitoring::Monitor;
+use crate::routing::discovery::Port;
 use crate::routing::proxies::{Condition, ProxyReport};
 use std::sync::Arc;
 use std::time::Duration;

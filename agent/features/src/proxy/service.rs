@@ -1,8 +1,9 @@
 //! A running proxy: binds its ports, and passes each routing decision to the threads that forward sessions.
 
-use super::monitoring::{Monitor, Port};
+use super::handover::Sockets;
+use super::monitoring::Monitor;
 use super::self_check;
-use crate::routing::discovery::{self, Destinations, Server, Servers};
+use crate::routing::discovery::{self, Destinations, Port, Server, Servers};
 use crate::routing::proxies::{Condition, ProxyReport};
 use crate::routing::sockets::{bind, check_source};
 use anyhow::Context as _;
@@ -20,6 +21,8 @@ use tokio::sync::watch;
 pub(super) struct Service {
     /// The settings with which it was started.
     pub(super) ports: ProxyPorts,
+    /// Duplicates of the listening sockets, for a later process.
+    pub(super) sockets: Sockets,
     reserved_files: usize,
     pub(super) monitor: Arc<Monitor>,
     http: Option<server::AcceptGate>,
@@ -28,11 +31,13 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Starts a proxy whose clients leave `reserved_files` file descriptors to the rest of the process.
+    /// Starts a proxy whose clients leave `reserved_files` file descriptors to the rest of the process. It uses the `inherited`
+    /// sockets that have its addresses.
     pub(super) async fn start(
         settings: &LiveSettings,
         use_store: bool,
         reserved_files: usize,
+        mut inherited: Sockets,
     ) -> anyhow::Result<Service> {
         let ports = settings.get().proxy.ports.clone();
         check_source(&ports)?;
@@ -40,8 +45,13 @@ impl Service {
         let mut listeners = Vec::new();
         let mut kinds = Vec::new();
         let mut http = None;
+        let mut sockets = Sockets::new();
         for (key, address) in ports.addresses() {
-            let socket = bind(key, address).await?;
+            let socket = match inherited.remove(&address.to_string()) {
+                Some(socket) => socket,
+                None => bind(key, address).await?,
+            };
+            sockets.insert(address.to_string(), socket.try_clone()?);
             match Port::ALL.into_iter().find(|port| port.label() == key) {
                 Some(port) => {
                     let mut listener = Listener::new(key, socket);
@@ -67,7 +77,7 @@ impl Service {
             ports: kinds,
             destinations: discovery::start(settings.clone(), use_store, report.subscribe()),
             is_draining: AtomicBool::new(false),
-            pooler: OnceLock::new(),
+            poolers: OnceLock::new(),
         });
         let serve = |socket| {
             server::start(socket, server::BACKLOG_MIN, Monitor::router(&monitor), watch::channel(None).1)
@@ -82,27 +92,37 @@ impl Service {
         }
         let checker = tokio::spawn(self_check::run(Arc::clone(&monitor), report.clone())).abort_handle();
         let publisher = tokio::spawn(publish(Arc::clone(&monitor))).abort_handle();
-        Ok(Service { ports, reserved_files, monitor, http, report, tasks: [publisher, checker] })
+        Ok(Service { ports, sockets, reserved_files, monitor, http, report, tasks: [publisher, checker] })
     }
 
-    /// Applies new limits, and warns about changes that need a restart.
+    /// Applies new limits.
     pub(super) fn reload(&self, ports: &ProxyPorts) {
         if let Err(error) = check_source(ports) {
             return tracing::error!("{error:#}; the proxy keeps its previous source address and limits");
         }
         self.report.send_modify(|report| report.source = ports.limits.source_address);
         self.monitor.proxy.set_limits(limits(ports, self.reserved_files));
+    }
+
+    /// Whether only a new service can have these `ports`.
+    pub(super) fn is_outdated(&self, ports: &ProxyPorts) -> bool {
         let mut limits = self.ports.limits.clone();
         limits.threads = ports.limits.threads;
-        if (ProxyPorts { limits, ..ports.clone() }) != self.ports {
-            tracing::warn!(
-                "proxy: changes of read_write, read_only, http, balance and threads need a restart"
-            );
+        (ProxyPorts { limits, ..ports.clone() }) != self.ports
+    }
+
+    /// Leaves the ports to a later process, and waits for the sessions to end.
+    pub(super) async fn retire(&mut self) {
+        self.sockets.clear();
+        if let Some(http) = &self.http {
+            http.close().await;
         }
+        self.monitor.proxy.drain(Duration::MAX).await;
     }
 
     /// Closes the ports, and waits up to `timeout` for the sessions to end. Sessions on a deposed primary are still cut.
-    pub(super) async fn drain(&self, timeout: Duration) {
+    pub(super) async fn drain(&mut self, timeout: Duration) {
+        self.sockets.clear();
         self.monitor.is_draining.store(true, Ordering::Relaxed);
         let cut = self.monitor.proxy.drain(timeout).await;
         if cut > 0 {

@@ -1,33 +1,17 @@
 //! `primacy proxy`: a process that only routes clients.
 
-use super::service::Service;
-use crate::pooler::managed::Pooler;
-use anyhow::Context as _;
+use super::handover::{self, Predecessor, Successor};
+use super::running::Running;
+use anyhow::{Context as _, Result, bail};
 use futures_util::future::OptionFuture;
 use primacy_member::log;
-use primacy_member::settings::live::LiveSettings;
 use primacy_member::settings::{PoolerSettings, Settings};
 use primacy_os::systemd;
+use rustix::process::Signal;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind};
 
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// File descriptors that clients cannot use up: for the threads, etcd and the agents.
-const RESERVED_FILES: usize = 128;
-
-/// Serves until `SIGTERM` or `SIGINT`, and then drains. `SIGHUP` calls `reload`.
-///
-/// # Errors
-/// If the proxy cannot start.
-pub async fn run(
-    settings: Settings,
-    use_store: bool,
-    reload: impl Fn() -> Result<Settings, String>,
-) -> anyhow::Result<()> {
-    let without_pooler = |settings| Configuration::new(settings, None);
-    run_configured(without_pooler(settings), use_store, || reload().map(without_pooler)).await
-}
 
 /// The settings of `primacy proxy`.
 pub struct Configuration {
@@ -35,113 +19,150 @@ pub struct Configuration {
     pub pooler: Option<PoolerSettings>,
 }
 
-impl Configuration {
-    pub fn new(settings: Settings, pooler: Option<PoolerSettings>) -> Configuration {
-        Configuration { settings, pooler }
-    }
-}
-
-/// Like [`run`], for a proxy that may have a pooler.
+/// Serves until `SIGTERM` or `SIGINT`, and then drains. `SIGHUP` calls `read`, and starts a new process if the configuration or an
+/// installed program needs one. `SIGUSR2` always starts one.
 ///
 /// # Errors
-/// If the proxy cannot start.
-pub async fn run_configured(
-    Configuration { settings, pooler }: Configuration,
+/// If the proxy cannot start, or the process that has replaced it fails.
+pub async fn run(
+    configuration: Configuration,
     use_store: bool,
-    reload: impl Fn() -> Result<Configuration, String>,
-) -> anyhow::Result<()> {
-    let install = |kind| signal(kind).context("could not install a signal handler");
-    let mut terminate = install(SignalKind::terminate())?;
-    let mut interrupt = install(SignalKind::interrupt())?;
-    let mut hangup = install(SignalKind::hangup())?;
-    let mut stop = async || {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    log::init(&settings.log, &"proxy".into()).context("could not start logging")?;
-    let settings = LiveSettings::new(settings);
-    let service = Service::start(&settings, use_store, RESERVED_FILES).await?;
-    let mut pooler = pooler.map(|pooler| start_pooler(pooler, &settings, &service)).transpose()?;
-    tracing::info!(scope = settings.get().scope, version = env!("CARGO_PKG_VERSION"), "proxy started");
+    read: impl Fn() -> Result<Configuration, String>,
+) -> Result<()> {
+    let mut predecessor = Predecessor::adopt()?;
+    let mut signals = Signals::install().context("could not install a signal handler")?;
+    log::init(&configuration.settings.log, &"proxy".into()).context("could not start logging")?;
+    let running = Running::start(configuration, use_store, predecessor.as_mut()).await?;
     systemd::notify_ready();
+    let result = serve(running, predecessor, &mut signals, read).await;
+    log::flush(FLUSH_TIMEOUT);
+    result
+}
+
+async fn serve(
+    running: Running,
+    mut predecessor: Option<Predecessor>,
+    signals: &mut Signals,
+    read: impl Fn() -> Result<Configuration, String>,
+) -> Result<()> {
+    // A successor that does not serve yet.
+    let mut starting = None::<Successor>;
+    loop {
+        let signal = tokio::select! {
+            signal = signals.next() => signal,
+            error = running.failure() => return Err(error),
+            () = running.wait_for_poolers(), if predecessor.is_some() => {
+                predecessor.take().into_iter().for_each(Predecessor::release);
+                continue;
+            }
+            Some(serves) = OptionFuture::from(starting.as_mut().map(Successor::serves)) => {
+                match starting.take() {
+                    Some(successor) if serves => return retire(running, successor, signals).await,
+                    _ => tracing::error!("the new process has failed, so this one continues; correct the error above, and reload"),
+                }
+                continue;
+            }
+        };
+        if signal == Signal::TERM {
+            return stop(Some(running), starting, signals).await;
+        }
+        if let Some(successor) = &starting {
+            successor.signal(signal);
+            continue;
+        }
+        let is_outdated = reload(&running, &read);
+        if is_outdated || signal == Signal::USR2 || handover::is_program_outdated() {
+            tracing::info!("starting a new process, which takes over the ports");
+            starting = running.spawn_successor().inspect_err(|error| tracing::error!("{error:#}")).ok();
+        }
+    }
+}
+
+/// Returns whether the configuration needs a new process.
+fn reload(running: &Running, read: impl Fn() -> Result<Configuration, String>) -> bool {
+    match read() {
+        Ok(configuration) => running.reload(configuration),
+        Err(error) => {
+            tracing::error!("could not reload the configuration; keeping the previous one: {error}");
+            false
+        }
+    }
+}
+
+/// Serves the remaining clients, and passes each signal to the `successor`.
+async fn retire(mut running: Running, mut successor: Successor, signals: &mut Signals) -> Result<()> {
+    tracing::info!("the new process has taken over the ports; this one serves its remaining sessions");
+    tokio::select! {
+        () = running.retire() => {}
+        result = wait_for_stop(&mut successor, signals) => {
+            result?;
+            return stop(Some(running), Some(successor), signals).await;
+        }
+    }
+    drop(running);
+    tracing::info!("the last session of the replaced process has ended");
+    wait_for_stop(&mut successor, signals).await?;
+    stop(None, Some(successor), signals).await
+}
+
+async fn wait_for_stop(successor: &mut Successor, signals: &mut Signals) -> Result<()> {
     loop {
         tokio::select! {
-            () = stop() => break,
-            Some(()) = OptionFuture::from(pooler.as_mut().map(Pooler::failure)) => {
-                anyhow::bail!("the pooler's thread has ended; please report this bug");
-            }
-            _ = hangup.recv() => match reload() {
-                Ok(new) => {
-                    let result = reload_pooler(&mut pooler, new.pooler, &settings, &service);
-                    apply(new.settings, &settings, &service);
-                    if let Err(error) = result {
-                        tracing::error!("could not start the pooler: {error:#}");
-                    }
-                }
-                Err(error) => {
-                    tracing::error!("could not reload the configuration; keeping the previous one: {error}");
-                }
+            biased;
+            signal = signals.next() => match signal {
+                Signal::TERM => return Ok(()),
+                other => successor.signal(other),
             },
+            status = successor.exit() => bail!("the process that had the ports has exited ({})", status?),
         }
     }
-    let timeout = settings.get().proxy.drain_timeout;
-    tracing::info!("draining for up to {} s; a second signal stops at once", timeout.as_secs());
+}
+
+async fn stop(
+    mut running: Option<Running>,
+    mut successor: Option<Successor>,
+    signals: &mut Signals,
+) -> Result<()> {
     systemd::notify_stopping();
-    let stop_pooler = tokio::time::timeout(timeout, OptionFuture::from(pooler.as_mut().map(Pooler::stop)));
+    successor.iter().for_each(|successor| successor.signal(Signal::TERM));
+    let drain = OptionFuture::from(running.as_mut().map(Running::drain));
+    let exit = OptionFuture::from(successor.as_mut().map(Successor::exit));
     tokio::select! {
-        _ = async { tokio::join!(service.drain(timeout), stop_pooler) } => {}
-        () = stop() => {}
+        _ = async { tokio::join!(drain, exit) } => {}
+        () = async { while signals.next().await != Signal::TERM {} } => {}
+    }
+    if let Some(successor) = &mut successor {
+        successor.signal(Signal::TERM);
+        successor.exit().await?;
     }
     tracing::info!("proxy stopped");
-    log::flush(FLUSH_TIMEOUT);
     Ok(())
 }
 
-fn start_pooler(
-    pooler: PoolerSettings,
-    settings: &LiveSettings,
-    service: &Service,
-) -> anyhow::Result<Pooler> {
-    let server = service
-        .ports
-        .read_write
-        .clone()
-        .context("proxy.pooler needs a restart, which opens proxy.read_write")?;
-    let pooler = Pooler::start(pooler, server, settings.clone(), service.monitor.destinations.clone())?;
-    service.monitor.pooler.get_or_init(|| pooler.health());
-    Ok(pooler)
+struct Signals {
+    terminate: unix::Signal,
+    interrupt: unix::Signal,
+    hangup: unix::Signal,
+    replace: unix::Signal,
 }
 
-fn reload_pooler(
-    running: &mut Option<Pooler>,
-    new: Option<PoolerSettings>,
-    settings: &LiveSettings,
-    service: &Service,
-) -> anyhow::Result<()> {
-    match (&running, new) {
-        (Some(pooler), Some(new)) => pooler.reload(&new),
-        (Some(_), None) => tracing::warn!("the removal of proxy.pooler needs a restart"),
-        (None, Some(new)) => *running = Some(start_pooler(new, settings, service)?),
-        (None, None) => {}
+impl Signals {
+    fn install() -> std::io::Result<Signals> {
+        Ok(Signals {
+            terminate: unix::signal(SignalKind::terminate())?,
+            interrupt: unix::signal(SignalKind::interrupt())?,
+            hangup: unix::signal(SignalKind::hangup())?,
+            replace: unix::signal(SignalKind::user_defined2())?,
+        })
     }
-    Ok(())
-}
 
-fn apply(new: Settings, settings: &LiveSettings, service: &Service) {
-    let running = settings.get();
-    if (&new.prefix, &new.store) != (&running.prefix, &running.store) {
-        tracing::warn!("changes of scope, namespace and {} need a restart", running.store.section());
+    /// The next signal. `SIGINT` counts as `SIGTERM`.
+    async fn next(&mut self) -> Signal {
+        tokio::select! {
+            _ = self.terminate.recv() => Signal::TERM,
+            _ = self.interrupt.recv() => Signal::TERM,
+            _ = self.hangup.recv() => Signal::HUP,
+            _ = self.replace.recv() => Signal::USR2,
+        }
     }
-    service.reload(&new.proxy.ports);
-    log::reconfigure(&new.log);
-    settings.replace(Settings {
-        proxy: new.proxy,
-        rest: new.rest,
-        site: new.site,
-        pooler_key_file: new.pooler_key_file,
-        ..Settings::clone(&running)
-    });
-    tracing::info!("reloaded the configuration");
 }

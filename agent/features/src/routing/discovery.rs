@@ -67,6 +67,32 @@ pub(crate) struct Destinations {
     pub agents_reachable: BTreeMap<Name, bool>,
 }
 
+/// A port for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    ReadWrite,
+    ReadOnly,
+}
+
+impl Port {
+    pub(crate) const ALL: [Port; 2] = [Port::ReadWrite, Port::ReadOnly];
+
+    /// The port's key in the configuration, and its name in metrics and the log.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Port::ReadWrite => "read_write",
+            Port::ReadOnly => "read_only",
+        }
+    }
+
+    pub(crate) fn servers(self, destinations: &Destinations) -> &Servers {
+        match self {
+            Port::ReadWrite => &destinations.read_write,
+            Port::ReadOnly => &destinations.read_only,
+        }
+    }
+}
+
 /// Starts following the cluster on the current runtime, until the returned receiver and its clones are dropped.
 pub(crate) fn start(
     settings: LiveSettings,

@@ -35,10 +35,13 @@ impl Target {
     }
 
     /// A proxy's pooler on the loopback interface. It verifies the server's certificate itself.
-    pub(super) fn pooler(address: Address, prepares_statements: bool) -> Target {
-        let jdbc_options =
-            if prepares_statements { "sslmode=disable" } else { "sslmode=disable prepareThreshold=0" };
-        Target { servers: vec![address], ca: None, libpq_options: "sslmode=disable", jdbc_options }
+    pub(super) fn pooler(address: Address) -> Target {
+        Target {
+            servers: vec![address],
+            ca: None,
+            libpq_options: "sslmode=disable",
+            jdbc_options: "sslmode=disable",
+        }
     }
 
     /// libpq's keywords and values.

@@ -4,7 +4,7 @@ use super::client::Session;
 use super::connection_string::Target;
 use super::service::{log_end, run};
 use crate::credentials::pki::{Pin, Token};
-use crate::pooler::control::Program;
+use crate::pooler::control::{Program, Version};
 use crate::pooler::keys::{self, KeyGrant, KeyRequest};
 use crate::pooler::protocol::{PATH, PoolerAnswer};
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -60,17 +60,13 @@ impl NewPooler {
 pub struct Pooled {
     pub address: Address,
     pub target: Target,
-    pub version: String,
-    /// Whether drivers can keep their prepared statements on.
-    pub prepares_statements: bool,
+    pub version: Version,
     pub key_file: PathBuf,
 }
 
 impl Pooled {
     pub(super) fn new(address: Address, program: &Program, key_file: PathBuf) -> Pooled {
-        let prepares_statements = program.prepares_statements();
-        let target = Target::pooler(address.clone(), prepares_statements);
-        Pooled { address, target, version: program.version.to_string(), prepares_statements, key_file }
+        Pooled { target: Target::pooler(address.clone()), address, version: program.version, key_file }
     }
 
     /// Lets the service `unit` read the key.

@@ -26,7 +26,7 @@ const HEADER: &str = "\
 # Connection strings for the generated settings:
 ";
 
-/// A restart keeps the pooled port closed while it waits for the unpooled sessions, which may never end.
+/// A stop and start keeps the pooled port closed while it waits for the unpooled sessions, which may never end.
 const POOLER_DRAIN_SECONDS: u64 = 5;
 
 /// The operator's choices for a new proxy.
@@ -57,9 +57,8 @@ impl NewProxy {
             [self.port, self.port + 1].map(|port| Listener { option: "--port", address: local(port) }),
         );
         all.extend(self.http.clone().map(|address| Listener { option: "--http", address }));
-        all.extend(
-            self.pooler.as_ref().map(|it| Listener { option: "--pooler-port", address: local(it.port) }),
-        );
+        let pooled = self.pooler.iter().flat_map(|pooler| [pooler.port, pooler.port + 1]);
+        all.extend(pooled.map(|port| Listener { option: "--pooler-port", address: local(port) }));
         all
     }
 }
@@ -106,30 +105,12 @@ impl ProxyFiles {
         Ok(ProxyFiles { ca: config.with_file_name(format!("{}-ca.crt", stem.display())), config })
     }
 
-    /// Writes the files of a proxy that listens on `port` and the next one. Returns the cluster's name and how to connect.
+    /// Writes the files of a proxy.
     ///
     /// # Errors
-    /// If the configuration exists, a port is in use, or no member is reachable and has the pinned CA. No file is written then.
-    pub async fn create(
-        &self,
-        members: &[Endpoint],
-        pin: Pin,
-        port: u16,
-    ) -> anyhow::Result<(String, Target)> {
-        let created = self.create_with(members, pin, &NewProxy::on(port)).await?;
-        Ok((created.scope, created.target))
-    }
-
-    /// Like [`ProxyFiles::create`], with further choices.
-    ///
-    /// # Errors
-    /// Also if the token of the pooler is refused.
-    pub async fn create_with(
-        &self,
-        members: &[Endpoint],
-        pin: Pin,
-        new: &NewProxy,
-    ) -> anyhow::Result<Created> {
+    /// If the configuration exists, a port is in use, no member is reachable and has the pinned CA, or the token of the pooler is
+    /// refused. No file is written then.
+    pub async fn create(&self, members: &[Endpoint], pin: Pin, new: &NewProxy) -> anyhow::Result<Created> {
         ensure!(
             self.config.symlink_metadata().is_err(),
             "{} exists, and was not changed. After a CA rotation, add --update-ca. For a second cluster, pass --config \
@@ -156,7 +137,10 @@ impl ProxyFiles {
             key = Some(pooler::fetch_key(&cluster.sessions, token, pin).await?);
             let found = pooled.insert(Pooled::new(local(*port), &program.0, self.key_file()));
             section["drain_timeout"] = json!(POOLER_DRAIN_SECONDS);
-            section["pooler"] = json!({"listen": found.address.to_string(), "key_file": found.key_file, "program": program.0.path});
+            section["pooler"] = json!({
+                "listen": found.address.to_string(), "read_only": local(port + 1).to_string(),
+                "key_file": found.key_file, "program": program.0.path,
+            });
             header += &format!("# Through the pooler:\n{}", comment(&found.target));
         }
         let mut document = document::section(
@@ -201,7 +185,7 @@ impl ProxyFiles {
             let document = Source::of(Some(path)).document().unwrap_or_default();
             let ports = ProxySettings::read(&document["proxy"]).ports;
             let pooler = PoolerSettings::read(&document["proxy"]).ok().flatten();
-            let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
+            let pooled = pooler.iter().flat_map(PoolerSettings::addresses);
             for (key, Address { port, .. }) in ports.addresses().chain(pooled) {
                 if let Some(Listener { option, .. }) = wanted.iter().find(|it| it.address.port == *port) {
                     bail!("port {port} is proxy.{key} in {}; choose another with {option}", path.display());
@@ -212,17 +196,11 @@ impl ProxyFiles {
     }
 
     /// Replaces the trusted certificates with those that the cluster trusts now. The proxy reads them for each connection.
+    /// With a `token`, it also replaces the key of the pooler.
     ///
     /// # Errors
-    /// If the files are not those of a proxy for this cluster, or no member is reachable and has the pinned CA.
-    pub async fn update_ca(&self, members: &[Endpoint], pin: Pin) -> anyhow::Result<()> {
-        self.update(members, pin, None).await
-    }
-
-    /// Like [`ProxyFiles::update_ca`]. With a `token`, it also replaces the key of the pooler.
-    ///
-    /// # Errors
-    /// Also if the token is refused, or the proxy's pooler is left with a key that a rotation replaces.
+    /// If the files are not those of a proxy for this cluster, no member is reachable and has the pinned CA, the token is refused,
+    /// or the proxy's pooler is left with a key that a rotation replaces.
     pub async fn update(&self, members: &[Endpoint], pin: Pin, token: Option<&Token>) -> anyhow::Result<()> {
         let path = self.config.display();
         let text = text_files::read(&self.config)

@@ -173,7 +173,7 @@ fn a_name_that_is_not_utf8_hides_no_other() {
                 databases.sort();
                 assert_eq!(databases, ["b\u{FFFD}cher", "legacy", "postgres"], "{encoding}");
                 let roles = a.postgres.pooled_roles(soon()).await.unwrap();
-                assert_eq!(roles.keys().collect::<Vec<_>>(), ["app"]);
+                assert_eq!(roles.verifiers.keys().collect::<Vec<_>>(), ["app"]);
                 let overrides = a.postgres.async_commit_overrides(soon()).await.unwrap();
                 assert_eq!(overrides, ["role j\u{FFFD}rgen: off"]);
                 let software = a.postgres.check_software(soon()).await.unwrap();

@@ -69,9 +69,17 @@ fn the_sites_of_stopped_members_are_read_from_their_notes() {
 #[test]
 fn the_messages_of_a_pooler_are_read_whole() {
     let report: Value = serde_json::from_str(&release_0_4_fixture("pooler-report.json")).expect("JSON");
-    assert_eq!(json!(PoolerReport::deserialize(&report).expect("a report")), report);
+    assert_includes(&json!(PoolerReport::deserialize(&report).expect("a report")), &report);
     let answer: Value = serde_json::from_str(&release_0_4_fixture("pooler-answer.json")).expect("JSON");
-    assert_eq!(json!(PoolerAnswer::deserialize(&answer).expect("an answer")), answer);
+    assert_includes(&json!(PoolerAnswer::deserialize(&answer).expect("an answer")), &answer);
+}
+
+/// Checks that `read` has each field of `stored` with the same value.
+fn assert_includes(read: &Value, stored: &Value) {
+    match stored.as_object() {
+        Some(fields) => fields.iter().for_each(|(name, value)| assert_includes(&read[name], value)),
+        None => assert_eq!(read, stored),
+    }
 }
 
 #[test]

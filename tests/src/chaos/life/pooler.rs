@@ -15,7 +15,7 @@ impl Life<'_> {
         self.pooler = None;
         if self.plan.has_pooler {
             self.transcript.comment("the client host runs `primacy setup-proxy --pooler`");
-            let host = PoolerHost::start(self.cluster, self.cluster.client(), &self.primary()?, None);
+            let host = PoolerHost::start(self.cluster, self.cluster.client(), &self.primary()?);
             self.pooler = Some(Oracle::Pooler.judge(host)?);
         }
         Ok(())

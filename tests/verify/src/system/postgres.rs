@@ -194,7 +194,7 @@ pub fn newest_pgbackrest() -> Result<PathBuf> {
     Ok(prefix.join("bin/pgbackrest"))
 }
 
-/// A PgBouncer that supports prepared statements. It is installed if it is missing.
+/// A PgBouncer that is recent enough for the proxy's pooler. It is installed if it is missing.
 pub fn newest_pgbouncer() -> Result<PathBuf> {
     let prefix = Path::new(CACHE).join("pgbouncer");
     if !prefix.join("complete").exists() {

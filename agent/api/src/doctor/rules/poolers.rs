@@ -3,7 +3,8 @@
 use super::subjects::answering;
 use crate::doctor::facts::Facts;
 use crate::doctor::outcome::Outcome;
-use primacy_features::pooler::protocol::{KeyState, Pool, SeenPooler};
+use primacy_features::pooler::protocol::{KeyState, Pool, PoolerReport, SeenPooler};
+use primacy_features::pooler::{INSTALL_PGBOUNCER, Version};
 
 /// A longer wait for a server connection shows that a pool is too small.
 const WAIT_SECONDS_MAX: u64 = 2;
@@ -26,6 +27,7 @@ pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {
 fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
     let pools: Vec<String> = report.pools.iter().map(describe).collect();
     let pools = if pools.is_empty() { "no client has connected".to_owned() } else { pools.join("; ") };
+    let pools = format!("{pools} ({})", describe_process(report));
     if *key == KeyState::Refused {
         let effect = if report.is_running {
             "it gets no changes of roles, its clients fail in a switchover, and PgBouncer cannot start again"
@@ -60,7 +62,40 @@ fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
             "end long transactions, or raise default_pool_size in proxy.pooler.settings; the proxy's log shows failed logins",
         );
     }
+    let Some(version) = Version::parse(&report.version) else {
+        return Outcome::warning(
+            format!(
+                "the proxy is of 0.4.0, and a later one does not start a PgBouncer before {}; {pools}",
+                Version::OLDEST
+            ),
+            format!(
+                "check `pgbouncer --version` on that host. If it is older, {INSTALL_PGBOUNCER}. Then restart the proxy"
+            ),
+        );
+    };
+    let has_several_roles = report.pools.windows(2).any(|pair| pair[0].user != pair[1].user);
+    if version < Version::ISOLATES_ROLES && has_several_roles {
+        return Outcome::warning(
+            format!("this PgBouncer lets a client run SQL as another pooled role (CVE-2026-145683); {pools}"),
+            format!(
+                "install PgBouncer {} or later on that host, and reload the proxy",
+                Version::ISOLATES_ROLES
+            ),
+        );
+    }
     Outcome::ok(pools)
+}
+
+fn describe_process(report: &PoolerReport) -> String {
+    let version = if report.version.is_empty() { "of an unknown version" } else { &report.version };
+    let mut text = format!("PgBouncer {version}");
+    if report.is_read_only {
+        text += ", for reads";
+    }
+    if report.is_replaced {
+        text += ", replaced; it ends with its last client";
+    }
+    text
 }
 
 fn describe(pool: &Pool) -> String {

@@ -27,21 +27,29 @@ pub(super) type Destinations = BTreeMap<String, (String, u64)>;
 pub(super) struct Pools {
     marker: String,
     database: Option<String>,
+    /// Set if all databases must be named, because PgBouncer is shutting down.
+    each: Option<Vec<String>>,
 }
 
 impl Pools {
     /// Sets the marker and pauses. If an operator has paused all of PgBouncer, both commands fail.
     pub(super) fn pause(&self) -> Atomic {
-        vec![format!("PAUSE {}", identifier(&self.marker)), self.command("PAUSE")]
+        [vec![format!("PAUSE {}", identifier(&self.marker))], self.commands("PAUSE")].concat()
     }
 
-    /// Resumes and clears the marker.
+    /// Resumes and clears the marker. `RECONNECT` makes PgBouncer forget the parameters of the former server, such as its version.
     pub(super) fn resume(&self) -> Atomic {
-        vec![self.command("RESUME"), format!("RESUME {}", identifier(&self.marker))]
+        let marker = vec![format!("RESUME {}", identifier(&self.marker))];
+        [self.commands("RECONNECT"), self.commands("RESUME"), marker].concat()
     }
 
-    fn command(&self, verb: &str) -> String {
-        self.database.as_ref().map_or_else(|| verb.to_owned(), |name| format!("{verb} {}", identifier(name)))
+    fn commands(&self, verb: &str) -> Vec<String> {
+        let command = |name: &String| format!("{verb} {}", identifier(name));
+        match (&self.database, &self.each) {
+            (Some(name), _) => vec![command(name)],
+            (None, Some(names)) => names.iter().map(command).collect(),
+            (None, None) => vec![verb.to_owned()],
+        }
     }
 }
 
@@ -58,9 +66,16 @@ pub(super) struct Databases<'a> {
 impl<'a> Databases<'a> {
     /// Interprets the rows.
     pub(super) fn new(settings: &'a PgBouncer, rows: Vec<Row>) -> Databases<'a> {
-        let single =
-            |name: &String| Pools { marker: format!("{MARKER}_{name}"), database: Some(name.clone()) };
-        let all = settings.databases.is_empty().then(|| Pools { marker: MARKER.to_owned(), database: None });
+        let single = |name: &String| Pools {
+            marker: format!("{MARKER}_{name}"),
+            database: Some(name.clone()),
+            each: None,
+        };
+        let all = settings.databases.is_empty().then(|| Pools {
+            marker: MARKER.to_owned(),
+            database: None,
+            each: None,
+        });
         let mut found = Databases { settings, rows, groups: Vec::new(), missing: Vec::new() };
         for pools in settings.databases.iter().map(single).chain(all) {
             let absent = pools.database.iter().chain([&pools.marker]).find(|name| found.row(name).is_none());
@@ -70,6 +85,12 @@ impl<'a> Databases<'a> {
             }
         }
         found
+    }
+
+    /// Makes a pause of all databases name each one.
+    pub(super) fn name_each(&mut self) {
+        let names: Vec<String> = self.entries().map(|entry| entry.text("name").to_owned()).collect();
+        self.groups.iter_mut().for_each(|pools| pools.each = Some(names.clone()));
     }
 
     /// The state as seen by the member `me`. `pools` is the result of `SHOW POOLS`.
@@ -204,7 +225,7 @@ pub(crate) fn established_servers(pool: &Row) -> u64 {
 }
 
 /// A value of `SHOW CONFIG` or `SHOW STATE`; empty if there is none.
-pub(crate) fn setting<'a>(rows: &'a [Row], key: &str) -> &'a str {
+pub(super) fn setting<'a>(rows: &'a [Row], key: &str) -> &'a str {
     rows.iter().find(|row| row.text("key") == key).map_or("", |row| row.text("value"))
 }
 
@@ -235,7 +256,8 @@ fn batches(commands: Vec<Atomic>) -> Vec<Vec<String>> {
     batches
 }
 
-fn identifier(name: &str) -> String {
+/// Quotes the name of a database for a command.
+pub(crate) fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
@@ -312,7 +334,7 @@ mod tests {
 
     #[test]
     fn a_pause_is_quoted_and_never_separated_from_its_marker() {
-        let pools = Pools { marker: "m".repeat(60), database: Some("a \"b".to_owned()) };
+        let pools = Pools { marker: "m".repeat(60), database: Some("a \"b".to_owned()), each: None };
         assert_eq!(pools.pause()[1], r#"PAUSE "a ""b""#);
         let batches = batches(vec![pools.pause(); 50]);
         assert!(batches.len() > 1 && batches.iter().all(|batch| batch.len() % 2 == 0));

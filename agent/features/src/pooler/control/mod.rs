@@ -7,7 +7,7 @@
 //! | [`task`] | the loop for one PgBouncer |
 //! | [`trial`], [`inspection`] | the checks before a switchover, and for `primacy doctor` |
 //! | [`entries`] | the members to which the entries of `[databases]` lead |
-//! | [`program`] | the executable for a proxy's own PgBouncer |
+//! | [`own`], [`program`] | what differs for a proxy's own PgBouncer, and its executable |
 //! | [`shared`] | the settings and this member's state |
 //! | [`commands`] | observations and steps as console commands |
 //! | [`console`], [`login`] | the wire protocol |
@@ -19,6 +19,7 @@ mod entries;
 mod inspection;
 mod login;
 mod metrics;
+mod own;
 mod program;
 mod shared;
 mod supervisor;
@@ -28,12 +29,14 @@ mod trial;
 pub use entries::Members;
 pub use inspection::Inspection;
 pub use metrics::metrics;
+pub use program::{INSTALL_PGBOUNCER, Version};
 pub use supervisor::run;
 pub use trial::Trial;
 
-pub(crate) use commands::{established_servers, setting};
+pub(crate) use commands::{established_servers, identifier};
 pub(crate) use console::{Console, Row};
 pub(crate) use login::{ADMIN_DATABASE, TIMEOUT, open_socket};
+pub(crate) use own::{Own, PAUSED_FILE, SERVING_FILE, STOP_LOGINS};
 pub(crate) use program::Program;
 pub(crate) use shared::Shared;
 pub(crate) use task::Task;

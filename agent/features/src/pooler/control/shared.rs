@@ -1,11 +1,12 @@
 //! The settings and the state of the member, which the tasks of all PgBouncer instances share.
 
+use super::own::Own;
 use crate::pooler::drain::Poolers;
 use primacy_core::policy::pooler::{LoginFailure, Member};
 use primacy_member::host::clock::now;
 use primacy_member::settings::PgBouncer;
 use primacy_member::status::StatusHandle;
-use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The shared state.
@@ -20,8 +21,8 @@ pub(crate) struct Shared {
     pub poolers: Poolers,
     /// This member's state at the last reading. A proxy has no node, and puts the state of the leader here.
     pub member: watch::Sender<Member>,
-    /// The Unix socket of a proxy's own PgBouncer.
-    pub socket: Option<PathBuf>,
+    /// Set for a proxy's own PgBouncer.
+    pub own: Option<Arc<Own>>,
     /// The latest failure in the log of that PgBouncer.
     pub login_failure: watch::Sender<Option<LoginFailure>>,
 }
@@ -35,7 +36,7 @@ impl Shared {
             status,
             poolers,
             member: watch::Sender::default(),
-            socket: None,
+            own: None,
             login_failure: watch::Sender::default(),
         }
     }

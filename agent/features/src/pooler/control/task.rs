@@ -3,6 +3,7 @@
 use super::commands::{self, Atomic, Databases, Destinations};
 use super::console::{Console, Row};
 use super::login::{self, ADMIN_DATABASE, TIMEOUT};
+use super::own::{PAUSED_FILE, SERVING_FILE, STOP_LOGINS};
 use super::shared::Shared;
 use crate::pooler::instances::Report;
 use anyhow::{Context, Result, ensure};
@@ -40,6 +41,8 @@ pub(crate) struct Task<'a> {
     repointed: Option<Vec<String>>,
     /// Where the entries led before the last repoint from another member.
     former: Destinations,
+    /// [`STOP_LOGINS`] may be in effect. A reload ends that.
+    has_stopped_logins: bool,
 }
 
 impl<'a> Task<'a> {
@@ -59,6 +62,7 @@ impl<'a> Task<'a> {
             drain: DrainRequest::default(),
             repointed: None,
             former: Destinations::new(),
+            has_stopped_logins: false,
         }
     }
 
@@ -89,8 +93,8 @@ impl<'a> Task<'a> {
 
     /// Returns a connection, or an error and the time until the next attempt.
     async fn open(&self) -> Result<Console, (anyhow::Error, Duration)> {
-        if let Some(socket) = &self.shared.socket {
-            let console = login::open_socket(socket, &self.shared.settings).await;
+        if let Some(own) = &self.shared.own {
+            let console = login::open_socket(&own.socket, &self.shared.settings).await;
             return console.map_err(|error| (error, RECONNECT_INTERVAL));
         }
         let stream = login::connect(self.address).await.map_err(|error| (error, RECONNECT_INTERVAL))?;
@@ -146,8 +150,19 @@ impl<'a> Task<'a> {
         if std::mem::replace(&mut self.request, request) != request {
             self.drain = shared.poolers.request.borrow().unwrap_or_default();
             self.controller.begin_requested_drain(at, self.drain);
+            if shared.own.is_some() && shared.member.borrow().is_stopping {
+                self.has_stopped_logins = true;
+                console.run(&[STOP_LOGINS.to_owned()]).await?;
+            }
         }
-        let databases = Databases::new(&shared.settings, console.show("DATABASES").await?);
+        if self.has_stopped_logins && !self.controller.is_draining() {
+            console.run(&["RELOAD".to_owned()]).await?;
+            self.has_stopped_logins = false;
+        }
+        let mut databases = Databases::new(&shared.settings, console.show("DATABASES").await?);
+        if shared.own.as_ref().is_some_and(|own| *own.has_closed_port.borrow()) {
+            databases.name_each();
+        }
         let pools = if self.controller.needs_pools() { console.show("POOLS").await? } else { Vec::new() };
         let mut seen = databases.observation(&shared.me, &pools);
         seen.at = at;
@@ -155,14 +170,23 @@ impl<'a> Task<'a> {
         let member = shared.refresh_member();
         self.member.mark_unchanged();
         let resume = |groups: &[usize]| {
-            groups.iter().filter_map(|at| Some(databases.groups.get(*at)?.resume())).collect::<Vec<_>>()
+            let resumes = groups.iter().filter_map(|at| databases.groups.get(*at));
+            resumes.map(|pools| [load_own(shared, SERVING_FILE), pools.resume()].concat()).collect::<Vec<_>>()
         };
         match self.controller.step(now(), &member, &seen) {
-            Step::Wait(span) => return Ok(Duration::from_micros(span.0)),
+            Step::Wait(span) => {
+                if member.primary_since.is_some() && !self.report.is_paused && !self.controller.is_draining()
+                {
+                    self.close_port_if_replaced(console).await?;
+                }
+                return Ok(Duration::from_micros(span.0));
+            }
             Step::Pause(groups) => {
-                let pauses =
-                    groups.iter().filter_map(|at| Some(databases.groups.get(*at)?.pause())).collect();
-                match commands::run(console, pauses).await?.first() {
+                let pauses = groups.iter().filter_map(|at| databases.groups.get(*at));
+                let pauses = pauses.map(|pools| [pools.pause(), load_own(shared, PAUSED_FILE)].concat());
+                let errors = commands::run(console, pauses.collect()).await?;
+                self.has_stopped_logins = false;
+                match errors.first() {
                     None if self.controller.is_draining() => {
                         self.announce("paused", "paused PgBouncer for a planned shutdown")
                     }
@@ -196,6 +220,20 @@ impl<'a> Task<'a> {
             _ => {}
         }
         Ok(Duration::ZERO)
+    }
+
+    /// PgBouncer would refuse the clients that are logging in, and could not end a pause of all databases.
+    async fn close_port_if_replaced(&self, console: &mut Console) -> Result<()> {
+        let Some(own) = &self.shared.own else { return Ok(()) };
+        if !*own.is_replaced.borrow() || *own.has_closed_port.borrow() {
+            return Ok(());
+        }
+        let lists = console.show("LISTS").await?;
+        if !lists.iter().any(|row| row.text("list") == "login_clients" && row.number("items") > 0) {
+            own.has_closed_port.send_replace(true);
+            console.run(&["SHUTDOWN WAIT_FOR_CLIENTS".to_owned()]).await?;
+        }
+        Ok(())
     }
 
     fn report_open(&self, pids: &[u32]) {
@@ -281,6 +319,11 @@ impl<'a> Task<'a> {
         let fields = serde_json::json!({ "address": self.address.to_string(), "action": action });
         self.shared.status.events.emit("pgbouncer", &format_args!("{message} ({})", self.address), &fields);
     }
+}
+
+/// The commands with which a proxy's own PgBouncer loads `file`; none for another PgBouncer.
+fn load_own(shared: &Shared, file: &str) -> Atomic {
+    if shared.own.is_some() { commands::repoint(file) } else { Atomic::new() }
 }
 
 async fn limited<T>(action: impl Future<Output = Result<T>>) -> Result<T> {

@@ -106,9 +106,9 @@ impl Trial {
 }
 
 /// Whether PgBouncer can read `file`, which is already loaded. Version 1.18 reports success for every reload, so this changes
-/// a setting that only `SUSPEND` uses, and sees whether the reload resets it.
+/// the time for which it remembers an unknown host name, and sees whether the reload resets it.
 async fn reloads(console: &mut Console, file: &str) -> Result<bool> {
-    const KEY: &str = "suspend_timeout";
+    const KEY: &str = "dns_nxdomain_ttl";
     const UNUSUAL: &str = "9973";
     let set = |value: &str| vec![format!("SET {KEY} = '{value}'")];
     let restore = set(commands::setting(&console.show("CONFIG").await?, KEY));

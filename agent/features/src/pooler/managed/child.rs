@@ -1,8 +1,11 @@
 //! Starts PgBouncer's executable, and reads its log.
 
-use super::ini_files::{Directory, Generator, MAIN_FILE};
-use crate::pooler::control::{Program, TIMEOUT};
+use super::directory::Directory;
+use super::ini_files::Generator;
+use super::state::Placement;
+use crate::pooler::control::{Program, SERVING_FILE, TIMEOUT};
 use crate::pooler::protocol::Roles;
+use crate::routing::discovery::Port;
 use anyhow::{Context as _, Result, bail};
 use primacy_core::policy::pooler::LoginFailure;
 use primacy_member::host::escape::printable;
@@ -20,7 +23,7 @@ const ERRORS_BYTES_MAX: usize = 200;
 /// Starts `program` with the files in `directory`.
 pub(super) fn spawn(program: &Program, directory: &Directory) -> Result<Child> {
     let mut command = Command::from(primacy_os::command(&program.path));
-    command.arg(MAIN_FILE).env_remove("NOTIFY_SOCKET");
+    command.arg(SERVING_FILE).env_remove("NOTIFY_SOCKET");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
     // In its own group, PgBouncer does not get the signal of Ctrl-C.
     command.process_group(0).kill_on_drop(true);
@@ -42,17 +45,22 @@ pub(super) async fn try_settings(
     pooler: &PoolerSettings,
     ca: String,
 ) -> Result<()> {
-    let temporary = Directory::create().context("could not create a directory for PgBouncer")?;
+    let temporary =
+        Directory::create(Port::ReadWrite).context("could not create a directory for PgBouncer")?;
     let directory = Directory::at(temporary.path());
-    let mut private = pooler.clone();
-    // It then has only its Unix socket.
-    private.listen.host.clear();
-    let server = Address { host: "127.0.0.1".to_owned(), port: 1 };
+    let placement = Placement {
+        port: Port::ReadWrite,
+        // It then has only its Unix socket.
+        listen: Address { host: String::new(), port: pooler.listen.port },
+        server: Address { host: "127.0.0.1".to_owned(), port: 1 },
+        peers: Vec::new(),
+    };
     let mut generator =
-        Generator::new(program.clone(), super::state::admin_login(pooler)?, server, &directory)?;
-    let contents = generator.generate(proxy, &private, &Roles::default(), ca);
+        Generator::new(super::state::admin_login(pooler, &placement)?, placement, directory.clone())?;
+    let contents = generator.contents(proxy, pooler, ca);
+    let roles = generator.roles(&Roles::default());
     let target = directory.clone();
-    try_blocking(move || target.write(&contents)).await?;
+    try_blocking(move || roles.write(&target).and_then(|()| contents.write(&target))).await?;
     let mut child = spawn(program, &directory)?;
     let mut log = Log::of(&mut child)?;
     let start = async {
@@ -93,13 +101,25 @@ impl Log {
     }
 }
 
-/// The failed login to the server that a `line` reports. No command of the admin console shows these.
+/// The failed login to the server that a `line` reports. No command of the admin console shows these. Only the beginning of a line
+/// counts, because clients choose the names in it. With another `lc_messages`, the closed route shows that the server is down.
 pub(super) fn login_failure(line: &str) -> Option<LoginFailure> {
-    let is_failure = ["server login failed", "S: login failed", "server login has been failing"];
-    if !is_failure.iter().any(|text| line.contains(text)) {
-        return None;
+    match line.strip_prefix("WARNING server login failed") {
+        Some(error) if error.starts_with(": FATAL the database system is") => Some(LoginFailure::ServerDown),
+        Some(_) => Some(LoginFailure::Other),
+        // A rejected client gets an earlier error, which may be outdated.
+        None => line.contains("server login has been failing").then_some(LoginFailure::Other),
     }
-    // A rejected client also gets an earlier error, which may be outdated.
-    let is_down = line.contains("the database system is") && !line.contains("has been failing");
-    Some(if is_down { LoginFailure::ServerDown } else { LoginFailure::Other })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_cannot_make_the_server_seem_down() {
+        let failure = |error| login_failure(&format!("WARNING server login failed: FATAL {error}"));
+        assert_eq!(failure("the database system is starting up"), Some(LoginFailure::ServerDown));
+        assert_eq!(failure("database \"the database system is\" does not exist"), Some(LoginFailure::Other));
+    }
 }

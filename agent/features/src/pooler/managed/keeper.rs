@@ -1,26 +1,31 @@
-//! Keeps the files of a running PgBouncer current, and reads its pools.
+//! Keeps the files and the server connections of a running PgBouncer current, and reads its pools.
 
 use super::child::try_settings;
-use super::ini_files::{self, Contents, Generator};
-use super::pool_metrics;
-use super::refused::RefusedRoles;
+use super::ini_files::{self, Contents, Generator, RolesFile};
+use super::outdated::Outdated;
+use super::standbys::ReadServers;
 use super::state::State;
-use crate::pooler::control::{Console, Program, TIMEOUT, Task, open_socket};
+use super::{pool_metrics, quiet, stalled};
+use crate::pooler::control::{Console, Program, Row, Task, identifier, open_socket};
 use crate::pooler::instances::Report;
 use crate::pooler::protocol::Roles;
+use crate::routing::discovery::Port;
 use anyhow::{Context as _, Result};
 use primacy_member::host::tasks::try_blocking;
 use primacy_member::settings::PoolerSettings;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The time between two readings of the pools and of the [`Inputs`].
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A reload can interrupt a login to the server, after which PgBouncer rejects clients. It waits this long for a better moment.
-const LOGIN_WAIT: Duration = Duration::from_millis(500);
-const SHORT_INTERVAL: Duration = Duration::from_millis(5);
+/// The time limit of one round, with its waits for logins.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that the standbys get to replay a change of the roles.
+const REPLAY_TIME: Duration = Duration::from_millis(500);
 
 /// The files that other programs write.
 pub(super) struct Inputs {
@@ -56,11 +61,19 @@ pub(super) struct Keeper<'a> {
     /// The settings that PgBouncer has accepted.
     settings: PoolerSettings,
     loaded: Contents,
+    loaded_roles: RolesFile,
+    /// The roles in that file.
+    roles: Arc<Roles>,
     /// The last ones that were readable.
     inputs: Inputs,
     /// Why PgBouncer does not have the latest settings or certificates.
     rejection: Option<String>,
-    refused: RefusedRoles,
+    outdated: Outdated,
+    /// The leader's last request for new server connections that `outdated` includes.
+    reconnect: u64,
+    /// When it arrived.
+    requested_at: Instant,
+    read_servers: ReadServers,
 }
 
 impl<'a> Keeper<'a> {
@@ -68,26 +81,38 @@ impl<'a> Keeper<'a> {
     pub(super) async fn prepare(
         state: &'a State,
         program: Program,
-        roles: &Roles,
+        roles: Arc<Roles>,
         inputs: Inputs,
     ) -> Result<Keeper<'a>> {
         let settings = state.settings.borrow().clone();
         let admin = state.control.settings.clone();
-        let mut generator = Generator::new(program.clone(), admin, state.server.clone(), &state.directory)?;
-        let loaded = generator.generate(&state.live.get(), &settings, roles, inputs.ca.clone());
-        write(state, &loaded).await?;
-        let refused = RefusedRoles::new(state);
-        Ok(Keeper { state, program, generator, settings, loaded, inputs, rejection: None, refused })
+        let mut generator = Generator::new(admin, state.placement.clone(), state.directory.clone())?;
+        let loaded = generator.contents(&state.live.get(), &settings, inputs.ca.clone());
+        let loaded_roles = generator.roles(&roles);
+        write(state, &loaded, &loaded_roles).await?;
+        Ok(Keeper {
+            state,
+            program,
+            generator,
+            settings,
+            loaded,
+            loaded_roles,
+            outdated: Outdated::new(Arc::clone(&roles)),
+            roles,
+            inputs,
+            rejection: None,
+            reconnect: *state.reconnect.borrow(),
+            requested_at: Instant::now(),
+            read_servers: ReadServers::default(),
+        })
     }
 
+    /// Call this once PgBouncer listens.
     pub(super) async fn run(&mut self) -> Infallible {
         let state = self.state;
-        let address = self.settings.listen.clone();
-        let socket = state.directory.socket(address.port);
-        while open_socket(&socket, &state.control.settings).await.is_err() {
-            sleep(SHORT_INTERVAL).await;
-        }
-        tracing::info!("proxy: PgBouncer {} is listening on {address} (pooler)", self.program.version);
+        let address = &state.placement.listen;
+        let kind = if self.serves_reads() { "pooler.read_only" } else { "pooler" };
+        tracing::info!("proxy: PgBouncer {} is listening on {address} ({kind})", self.program.version);
         let reports = &state.control.poolers.pgbouncer.reports;
         reports.send_modify(|reports| drop(reports.instances.insert(address.clone(), Report::default())));
         let keep = async {
@@ -100,44 +125,71 @@ impl<'a> Keeper<'a> {
         };
         tokio::select! {
             never = keep => never,
-            () = Task::new(&state.control, &address).run() => unreachable!("the task never ends"),
+            () = Task::new(&state.control, address).run() => unreachable!("the task never ends"),
         }
+    }
+
+    fn serves_reads(&self) -> bool {
+        self.state.placement.port == Port::ReadOnly
     }
 
     async fn keep_current(&mut self) -> Result<Infallible> {
         let state = self.state;
-        let socket = state.directory.socket(self.settings.listen.port);
-        let mut console = open_socket(&socket, &state.control.settings).await?;
+        let mut console = open_socket(&state.own.socket, &state.control.settings).await?;
+        // The previous connection may have failed while the logins were stopped.
+        limited(console.run(&[quiet::allow_logins(ini_files::pool_size(&self.settings))])).await?;
         let mut roles = state.roles.subscribe();
         let mut settings = state.settings.subscribe();
+        let mut reconnect = state.reconnect.subscribe();
         let mut is_requested = *settings.borrow() != self.settings;
+        let mut destinations = state.destinations.clone();
         loop {
-            let pools = pool_metrics::from_rows(&limited(console.show("POOLS")).await?);
-            limited(self.refused.check(state, &mut console, &pools)).await?;
-            let reports = state.control.poolers.pgbouncer.reports.borrow().clone();
-            state.health.send_modify(|health| {
-                health.is_running = true;
-                health.is_paused = reports.instances.values().any(|report| report.is_paused);
-                health.pools = pools;
-            });
-            let mut unreadable = None;
-            match Inputs::read(state).await {
-                Ok(inputs) => {
-                    is_requested |= inputs.tls_files != self.inputs.tls_files;
-                    self.inputs = inputs;
-                }
-                Err(error) => unreadable = Some(error),
-            }
-            let must_reload = is_requested && self.adopt_settings().await;
-            let unwritten = self.update(&mut console, must_reload).await?;
-            let failure = unreadable.or(unwritten).map(|error| format!("{error:#}"));
-            state.set_problem(self.rejection.clone().or(failure));
+            let open = destinations.borrow().read_only.open.clone();
+            limited(self.round(&mut console, is_requested)).await?;
+            let poll = Instant::now() + POLL_INTERVAL;
             is_requested = tokio::select! {
-                () = sleep(POLL_INTERVAL) => false,
+                () = sleep_until(self.outdated.next().map_or(poll, |due| due.min(poll))) => false,
+                Ok(_) = destinations.wait_for(|now| now.read_only.open != open), if self.serves_reads() => false,
                 _ = roles.changed() => false,
+                _ = reconnect.changed() => false,
                 _ = settings.changed() => true,
             };
         }
+    }
+
+    /// `is_requested` is set after a reload of the proxy.
+    async fn round(&mut self, console: &mut Console, is_requested: bool) -> Result<()> {
+        let state = self.state;
+        let mut must_reload = is_requested;
+        let mut unreadable = None;
+        match Inputs::read(state).await {
+            Ok(inputs) => {
+                must_reload |= inputs.tls_files != self.inputs.tls_files;
+                self.inputs = inputs;
+            }
+            Err(error) => unreadable = Some(error),
+        }
+        let must_reload = must_reload && self.adopt_settings().await;
+        let unwritten = self.update_files(console, must_reload).await?;
+        let failure = unreadable.or(unwritten).map(|error| format!("{error:#}"));
+        state.set_problem(self.rejection.clone().or(failure));
+        let reconnect = *state.reconnect.borrow();
+        let pools = console.show("POOLS").await?;
+        let has_moved = self.serves_reads() && self.read_servers.update(&state.destinations.borrow());
+        if has_moved {
+            self.outdated.forget_times();
+        }
+        let now = Instant::now();
+        let is_asked = reconnect != self.reconnect;
+        if is_asked {
+            self.reconnect = reconnect;
+            self.requested_at = now;
+        }
+        if is_asked || is_requested || has_moved {
+            self.outdated.mark_all(&pools, now);
+        }
+        self.replace_outdated(console, &pools).await?;
+        self.publish(console, &pools).await
     }
 
     /// Takes the latest `proxy.pooler.settings` if they work, and returns whether they do.
@@ -155,43 +207,85 @@ impl<'a> Keeper<'a> {
     }
 
     /// Makes PgBouncer load the files if they have changed. Returns why they could not be written.
-    async fn update(&mut self, console: &mut Console, must_reload: bool) -> Result<Option<anyhow::Error>> {
+    async fn update_files(
+        &mut self,
+        console: &mut Console,
+        must_reload: bool,
+    ) -> Result<Option<anyhow::Error>> {
         let state = self.state;
         let roles = state.roles.borrow().clone().unwrap_or_default();
-        let latest =
-            self.generator.generate(&state.live.get(), &self.settings, &roles, self.inputs.ca.clone());
-        if latest != self.loaded || must_reload {
-            if let Err(error) = write(state, &latest).await {
-                return Ok(Some(error));
+        let contents = self.generator.contents(&state.live.get(), &self.settings, self.inputs.ca.clone());
+        let has_new_settings = must_reload || contents != self.loaded;
+        if has_new_settings || roles.digest != self.roles.digest {
+            let roles_file = self.generator.roles(&roles);
+            if has_new_settings || roles_file != self.loaded_roles {
+                if let Err(error) = write(state, &contents, &roles_file).await {
+                    return Ok(Some(error));
+                }
+                // New settings for TLS make PgBouncer replace its server connections.
+                let reload = vec!["RELOAD".to_owned()];
+                let mut errors = if has_new_settings {
+                    quiet::run(console, ini_files::pool_size(&self.settings), |_| true, reload).await?
+                } else {
+                    console.run(&reload).await?
+                };
+                if let Some(error) = errors.pop() {
+                    self.rejection.get_or_insert(format!("{error}; correct the cause, and reload the proxy"));
+                }
             }
-            if let Some(error) = limited(reload(console)).await? {
-                self.rejection.get_or_insert(format!("{error}; correct the cause, and reload the proxy"));
-            }
-            self.loaded = latest;
+            self.loaded = contents;
+            self.loaded_roles = roles_file;
+            self.roles = roles;
         }
         state
             .key
             .send_if_modified(|key| key.replace(self.inputs.key.clone()).as_ref() != Some(&self.inputs.key));
         Ok(None)
     }
+
+    async fn replace_outdated(&mut self, console: &mut Console, pools: &[Row]) -> Result<()> {
+        let delay = if self.serves_reads() { REPLAY_TIME } else { Duration::ZERO };
+        self.outdated.note_roles(&self.roles, pools, Instant::now() + delay);
+        self.outdated.note_use(pools, &console.show("STATS").await?, Instant::now());
+        let due = self.outdated.due(Instant::now());
+        if !due.is_empty() {
+            let commands = due.iter().map(|name| format!("RECONNECT {}", identifier(name))).collect();
+            quiet::run(console, ini_files::pool_size(&self.settings), |name| due.contains(name), commands)
+                .await?;
+            self.outdated.note_replaced(due, Instant::now());
+        }
+        Ok(())
+    }
+
+    async fn publish(&self, console: &mut Console, pools: &[Row]) -> Result<()> {
+        let state = self.state;
+        let ended = state.ended.borrow().clone();
+        let stalled = stalled::check(console, &ended).await?;
+        let pools = pool_metrics::from_rows(pools);
+        if *state.own.has_closed_port.borrow() && pools.iter().all(|pool| pool.clients == 0) {
+            state.is_stopping.send_replace(true);
+        }
+        let reports = state.control.poolers.pgbouncer.reports.borrow().clone();
+        state.health.send_modify(|health| {
+            health.is_running = true;
+            health.is_paused = reports.instances.values().any(|report| report.is_paused);
+            health.pools = pools;
+            health.stalled = stalled;
+            if !self.outdated.has_marks_from(self.requested_at) {
+                health.reconnected = self.reconnect;
+            }
+        });
+        Ok(())
+    }
 }
 
-async fn write(state: &State, contents: &Contents) -> Result<()> {
+async fn write(state: &State, contents: &Contents, roles: &RolesFile) -> Result<()> {
     let directory = state.directory.clone();
     let contents = contents.clone();
-    try_blocking(move || directory.write(&contents)).await
-}
-
-/// Returns PgBouncer's error, if any.
-async fn reload(console: &mut Console) -> Result<Option<String>> {
-    let end = Instant::now() + LOGIN_WAIT;
-    while console.show("POOLS").await?.iter().any(|pool| pool.number("sv_login") > 0) && Instant::now() < end
-    {
-        sleep(SHORT_INTERVAL).await;
-    }
-    Ok(console.run(&["RELOAD".to_owned()]).await?.pop())
+    let roles = roles.clone();
+    try_blocking(move || roles.write(&directory).and_then(|()| contents.write(&directory))).await
 }
 
 async fn limited<T>(action: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(TIMEOUT, action).await.context("no answer")?
+    timeout(ROUND_TIMEOUT, action).await.context("no answer")?
 }

@@ -2,6 +2,7 @@
 
 use super::state::State;
 use crate::pooler::protocol::{PATH, PoolerAnswer, PoolerReport};
+use crate::routing::discovery::Port;
 use crate::routing::sources::connect;
 use hyper::{Request, StatusCode, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -40,13 +41,14 @@ pub(super) async fn follow_route(state: &State) -> Infallible {
 
 fn update_leader(state: &State) {
     let destinations = state.destinations.borrow();
-    let route = Route {
-        epoch: destinations.epoch,
-        is_open: !destinations.read_write.open.is_empty(),
-        is_held: destinations.is_held,
-    };
+    let servers = state.placement.port.servers(&destinations);
+    let route =
+        Route { epoch: destinations.epoch, is_open: !servers.open.is_empty(), is_held: destinations.is_held };
+    // The shutdown of the primary does not concern sessions on the standbys.
+    let is_on_primary = servers.open.iter().all(|server| destinations.read_write.keep.contains(server));
+    let announcement = state.announcement.borrow().filter(|_| is_on_primary);
     let before = *state.control.member.borrow();
-    state.control.set_member(before.following_route(route, state.announcement.borrow().as_ref(), now()));
+    state.control.set_member(before.following_route(route, announcement.as_ref(), now()));
 }
 
 /// Asks whichever member the router knows as the leader.
@@ -134,6 +136,12 @@ fn apply(state: &State, answer: PoolerAnswer) {
     if let Some(roles) = answer.roles {
         state.roles.send_replace(Some(Arc::new(roles)));
     }
+    state.ended.send_replace(answer.ended);
+    if answer.reconnect != 0 {
+        state
+            .reconnect
+            .send_if_modified(|known| std::mem::replace(known, answer.reconnect) != answer.reconnect);
+    }
     state.announcement.send_replace(Some(answer.announcement));
     update_leader(state);
     let poolers = &state.control.poolers;
@@ -177,7 +185,7 @@ fn report(state: &State) -> PoolerReport {
     let open = poolers.open.borrow();
     let mut report = PoolerReport {
         id: state.id,
-        name: ProxyPorts { read_write: Some(settings.listen.clone()), ..ProxyPorts::default() }.name(),
+        name: ProxyPorts { read_write: Some(state.placement.listen.clone()), ..ProxyPorts::default() }.name(),
         ..PoolerReport::default()
     };
     report.problem.clone_from(&health.problem);
@@ -191,5 +199,14 @@ fn report(state: &State) -> PoolerReport {
     }
     report.roles = state.roles.borrow().as_ref().map(|roles| roles.digest.clone()).unwrap_or_default();
     report.pools = health.pools.iter().take(PoolerReport::ENTRIES_MAX).cloned().collect();
+    report.version =
+        state.program.borrow().as_ref().map(|program| program.version.to_string()).unwrap_or_default();
+    report.is_read_only = state.placement.port == Port::ReadOnly;
+    report.is_replaced = *state.own.is_replaced.borrow();
+    report.reconnected = health.reconnected;
+    // The leader knows only its own server processes.
+    if !report.is_read_only {
+        report.stalled = health.stalled.iter().copied().take(PoolerReport::ENTRIES_MAX).collect();
+    }
     report
 }

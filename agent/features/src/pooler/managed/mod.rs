@@ -1,4 +1,4 @@
-//! The PgBouncer that `primacy proxy` runs in front of its read-write port. It has a thread of its own, so that none of its
+//! The PgBouncer that `primacy proxy` runs in front of one of its ports. It has a thread of its own, so that none of its
 //! failures affects the other ports.
 //!
 //! | Module | Responsibility |
@@ -6,61 +6,87 @@
 //! | `leader` | reports to the leader, and passes its announcements to the [task](crate::pooler::control::Task) that pauses PgBouncer |
 //! | `process` | starts PgBouncer, and starts it again after a failure |
 //! | `keeper` | reloads PgBouncer when its roles, settings or certificates change |
-//! | `refused` | ends the wait of a client whose role the server refuses |
+//! | `outdated`, `standbys`, `quiet` | finds the server connections that must be replaced, and replaces them between two logins |
+//! | `stalled` | disconnects a client that does not read, once its server process has ended |
+//! | `cancels` | forwards cancel requests during a pause |
 //! | `child` | runs the executable, and reads its log |
-//! | `ini_files` | PgBouncer's configuration |
+//! | `ini_files`, `directory` | PgBouncer's configuration, and where it is |
 //! | `state` | what these parts share |
 //! | `pool_metrics` | the pools, and their metrics |
 
+mod cancels;
 mod child;
+mod directory;
 mod ini_files;
 mod keeper;
 mod leader;
+mod outdated;
 mod pool_metrics;
 mod process;
-mod refused;
+mod quiet;
+mod stalled;
+mod standbys;
 mod state;
 
+pub(crate) use self::ini_files::Peer;
 pub(crate) use self::pool_metrics::add_metrics;
-pub(crate) use self::state::Health;
+pub(crate) use self::state::{Health, Placement};
 
-use self::ini_files::Directory;
+use self::directory::Directory;
 use self::state::State;
 use crate::pooler::control::Program;
 use crate::routing::discovery::Destinations;
 use anyhow::Context as _;
 use primacy_member::settings::live::LiveSettings;
-use primacy_member::settings::{Address, PoolerSettings, Settings};
+use primacy_member::settings::{PoolerSettings, Settings};
 use primacy_os::runtime;
 use std::sync::Arc;
-use tokio::sync::{oneshot, watch};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How long the clients that have reached a replaced PgBouncer may take to begin their logins.
+const LAST_ARRIVALS: Duration = Duration::from_secs(1);
+
+/// The time in which a replaced pooler reports its end. The leader's next drain would otherwise wait for it.
+const LAST_REPORT: Duration = Duration::from_secs(3);
 
 /// A running pooler. Dropping it deletes its files. PgBouncer is killed when the process exits.
 pub(crate) struct Pooler {
     state: Arc<State>,
     /// Its sender is dropped when the thread ends.
-    ended: oneshot::Receiver<()>,
+    ended: watch::Receiver<()>,
     _directory: tempfile::TempDir,
 }
 
 impl Pooler {
-    /// `server` is the proxy's read-write port.
     pub(crate) fn start(
         settings: PoolerSettings,
-        server: Address,
+        placement: Placement,
         live: LiveSettings,
         destinations: watch::Receiver<Destinations>,
     ) -> anyhow::Result<Pooler> {
-        let temporary = Directory::create().context("could not create a directory for PgBouncer")?;
-        let state =
-            Arc::new(State::new(settings, server, live, destinations, Directory::at(temporary.path()))?);
-        let (alive, ended) = oneshot::channel();
+        let temporary =
+            Directory::create(placement.port).context("could not create a directory for PgBouncer")?;
+        let directory = Directory::at(temporary.path());
+        let cancels = directory.listen_for_cancels().context("could not create a socket for PgBouncer")?;
+        let state = Arc::new(State::new(settings, placement, live, destinations, directory)?);
+        let (alive, ended) = watch::channel(());
         let shared = Arc::clone(&state);
         runtime::spawn_thread("pooler", async move || {
+            let run = async {
+                process::supervise(&shared).await;
+                if *shared.own.is_replaced.borrow() {
+                    sleep(LAST_REPORT).await;
+                }
+            };
             tokio::select! {
-                () = process::supervise(&shared) => {}
+                () = run => {}
                 never = leader::follow(&shared) => match never {},
                 never = leader::follow_route(&shared) => match never {},
+                error = cancels::forward(cancels, shared.placement.server_address()) => {
+                    tracing::error!(%error, "pooler: cannot forward cancel requests");
+                }
             }
             drop(alive);
         })?;
@@ -71,26 +97,43 @@ impl Pooler {
         self.state.health.subscribe()
     }
 
-    /// Applies new `settings`, and makes PgBouncer read its certificates again.
+    /// Applies `settings` and `key_file`. PgBouncer also reads its certificates again, and replaces its server connections.
     pub(crate) fn reload(&self, new: &PoolerSettings) {
-        let mut applied = self.state.settings.borrow().clone();
-        applied.settings.clone_from(&new.settings);
-        applied.key_file.clone_from(&new.key_file);
-        if applied != *new {
-            tracing::warn!("proxy.pooler: changes of listen, program and the timeouts need a restart");
-        }
-        self.state.settings.send_replace(applied);
+        self.state.settings.send_modify(|applied| {
+            applied.settings.clone_from(&new.settings);
+            applied.key_file.clone_from(&new.key_file);
+        });
+    }
+
+    /// Whether only a new process of the proxy can have these settings, or the PgBouncer that is now installed.
+    pub(crate) fn is_outdated(&self, latest: &PoolerSettings) -> bool {
+        *self.state.settings.borrow() != *latest
+            || self.state.program.borrow().as_ref().is_some_and(Program::is_outdated)
+    }
+
+    /// This PgBouncer, and the earlier ones on its port that still run.
+    pub(crate) fn peers(&self) -> Vec<Peer> {
+        let placement = &self.state.placement;
+        let own = placement.peer(&self.state.directory);
+        placement.peers.iter().filter(|peer| peer.socket_dir.exists()).cloned().chain([own]).collect()
+    }
+
+    /// Serves the present clients, and returns when the last one has disconnected. A newer PgBouncer must listen on the port.
+    pub(crate) async fn retire(&self) {
+        sleep(LAST_ARRIVALS).await;
+        self.state.own.is_replaced.send_replace(true);
+        self.ended().await;
     }
 
     /// Lets the open transactions finish, and waits until PgBouncer has exited.
-    pub(crate) async fn stop(&mut self) {
+    pub(crate) async fn stop(&self) {
         self.state.is_stopping.send_replace(true);
-        let _ = (&mut self.ended).await;
+        self.ended().await;
     }
 
-    /// Waits until the thread has ended without a request.
-    pub(crate) async fn failure(&mut self) {
-        let _ = (&mut self.ended).await;
+    /// Waits until the thread has ended.
+    pub(crate) async fn ended(&self) {
+        let _ = self.ended.clone().changed().await;
     }
 }
 

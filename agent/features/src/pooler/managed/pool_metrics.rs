@@ -3,6 +3,7 @@
 use super::state::Health;
 use crate::pooler::control::{ADMIN_DATABASE, Row, established_servers};
 use crate::pooler::protocol::Pool;
+use crate::routing::discovery::Port;
 use primacy_member::metrics::Page;
 
 /// A value for each pool.
@@ -54,14 +55,21 @@ fn pool(row: &Row) -> Pool {
     pool
 }
 
-pub(crate) fn add_metrics(page: &mut Page, health: &Health) {
-    page.put("pooler_running", "1 if the proxy's PgBouncer accepts clients", u8::from(health.is_running));
-    page.put("pooler_paused", "1 if it is paused for a planned change", u8::from(health.is_paused));
-    let is_failing = health.problem.is_some() || health.is_ignored;
+pub(crate) fn add_metrics(page: &mut Page, port: Port, health: &Health) {
+    let prefix = match port {
+        Port::ReadWrite => "",
+        Port::ReadOnly => "read_only_",
+    };
+    page.flag(
+        &format!("{prefix}pooler_running"),
+        "1 if the proxy's PgBouncer accepts clients",
+        health.is_running,
+    );
+    page.flag(&format!("{prefix}pooler_paused"), "1 if it is paused for a planned change", health.is_paused);
     let help = "1 if it does not start or reload, or the leader does not answer it; see the proxy's log";
-    page.put("pooler_failing", help, u8::from(is_failing));
+    page.flag(&format!("{prefix}pooler_failing"), help, health.problem.is_some() || health.is_ignored);
     for PoolMetric { name, help, value } in POOL_METRICS {
-        page.begin(name, help);
+        page.begin(&format!("{prefix}{name}"), help);
         for pool in &health.pools {
             page.sample(&[("database", &pool.database), ("user", &pool.user)], value(pool));
         }

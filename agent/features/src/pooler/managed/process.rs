@@ -2,11 +2,14 @@
 
 use super::child::{Log, login_failure, spawn};
 use super::keeper::{Inputs, Keeper, POLL_INTERVAL};
-use super::state::State;
-use crate::pooler::control::Program;
+use super::state::{Placement, State};
+use crate::pooler::control::{Program, open_socket};
+use crate::routing::discovery::Port;
 use crate::routing::sockets::bind;
 use anyhow::{Result, bail};
 use primacy_member::host::tasks::try_blocking;
+use primacy_member::settings::Address;
+use primacy_os::shared_port;
 use rustix::process::{Pid, Signal, kill_process};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,6 +17,9 @@ use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// The time between two attempts to reach a PgBouncer that is starting.
+const START_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Keeps PgBouncer running until the proxy stops.
 pub(super) async fn supervise(state: &State) {
@@ -34,6 +40,10 @@ pub(super) async fn supervise(state: &State) {
             health.pools.clear();
         });
         let Err(error) = result else { return };
+        if *state.own.is_replaced.borrow() {
+            state.is_stopping.send_replace(true);
+            return tracing::error!("pooler: {error:#}");
+        }
         state.set_problem(Some(format!("{error:#}")));
         sleep(RESTART_DELAY).await;
     }
@@ -45,6 +55,7 @@ async fn start(state: &State) -> Result<Process<'_>> {
     state.key.send_replace(Some(Inputs::read(state).await?.key));
     let given = settings.program.clone();
     let program = try_blocking(move || Program::find(given.as_deref())).await?;
+    state.program.send_replace(Some(program.clone()));
     let mut changes = state.roles.subscribe();
     if changes.borrow().is_none() {
         tracing::info!("pooler: PgBouncer starts when the leader's agent has sent the roles");
@@ -56,17 +67,36 @@ async fn start(state: &State) -> Result<Process<'_>> {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
             continue;
         };
-        // PgBouncer would run with only its Unix socket.
-        drop(bind("pooler.listen", &settings.listen).await?);
-        let keeper = Keeper::prepare(state, program.clone(), &roles, inputs).await?;
-        return Ok(Process { state, child: spawn(&program, &state.directory)?, keeper });
+        let is_first = check_port(&state.placement).await?;
+        let keeper = Keeper::prepare(state, program.clone(), roles, inputs).await?;
+        return Ok(Process { state, child: spawn(&program, &state.directory)?, keeper, is_first });
     }
+}
+
+/// Returns whether the port is free. PgBouncer would share it with any other program of this user that allows that.
+async fn check_port(placement: &Placement) -> Result<bool> {
+    let key = match placement.port {
+        Port::ReadWrite => "pooler.listen",
+        Port::ReadOnly => "pooler.read_only",
+    };
+    match bind(key, &placement.listen).await {
+        Ok(_) => Ok(true),
+        Err(_) if placement.peers.iter().any(|peer| peer.socket_dir.exists()) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes a later PgBouncer on this port get all new clients.
+async fn prefer_successor(listen: &Address) -> std::io::Result<()> {
+    tokio::net::lookup_host(listen.to_string()).await?.try_for_each(shared_port::prefer_second_listener)
 }
 
 struct Process<'a> {
     state: &'a State,
     child: Child,
     keeper: Keeper<'a>,
+    /// No earlier PgBouncer listens on its port.
+    is_first: bool,
 }
 
 impl Process<'_> {
@@ -77,13 +107,28 @@ impl Process<'_> {
         let log = forward_log(state, Log::of(&mut self.child)?);
         let work = async {
             let mut stopping = state.is_stopping.subscribe();
+            let keep = async {
+                while open_socket(&state.own.socket, &state.control.settings).await.is_err() {
+                    sleep(START_INTERVAL).await;
+                }
+                if self.is_first
+                    && let Err(error) = prefer_successor(&state.placement.listen).await
+                {
+                    tracing::warn!(%error, "pooler: a reload that replaces the proxy's process can reset new connections");
+                }
+                self.keeper.run().await
+            };
             tokio::select! {
-                never = self.keeper.run() => match never {},
+                never = keep => match never {},
                 _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
             }
             state.health.send_modify(|health| health.is_running = false);
-            // After this signal, PgBouncer exits when the open transactions have ended.
-            let _ = pid.map(|pid| kill_process(pid, Signal::INT));
+            // Both make PgBouncer exit when the open transactions have ended. During a shutdown, the signal would end it at once.
+            if !*state.own.has_closed_port.borrow() {
+                let _ = pid.map(|pid| kill_process(pid, Signal::INT));
+            } else if let Ok(mut console) = open_socket(&state.own.socket, &state.control.settings).await {
+                let _ = console.run(&["SHUTDOWN WAIT_FOR_SERVERS".to_owned()]).await;
+            }
             std::future::pending::<Infallible>().await
         };
         let errors = tokio::select! {

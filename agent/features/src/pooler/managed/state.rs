@@ -1,10 +1,11 @@
 //! The state that the parts of a pooler share.
 
-use super::ini_files::Directory;
-use crate::pooler::control::Shared;
+use super::directory::Directory;
+use super::ini_files::Peer;
+use crate::pooler::control::{Own, Program, Shared};
 use crate::pooler::drain::Poolers;
 use crate::pooler::protocol::{Pool, Roles};
-use crate::routing::discovery::Destinations;
+use crate::routing::discovery::{Destinations, Port};
 use primacy_core::policy::pooler::Announcement;
 use primacy_member::host::secret;
 use primacy_member::settings::live::LiveSettings;
@@ -27,25 +28,69 @@ pub(crate) struct Health {
     pub is_ignored: bool,
     /// The pools, that with the most clients first.
     pub pools: Vec<Pool>,
+    /// The server processes whose results wait for a client to read them.
+    pub stalled: Vec<u32>,
+    /// The last of the leader's requests for new server connections that is complete.
+    pub reconnected: u64,
+}
+
+/// Where a PgBouncer listens, and where it connects.
+#[derive(Clone)]
+pub(crate) struct Placement {
+    /// The port of the proxy that it is in front of.
+    pub port: Port,
+    pub listen: Address,
+    /// The address on which that port listens.
+    pub server: Address,
+    /// The PgBouncers of the proxy's earlier processes that have the same `listen`.
+    pub peers: Vec<Peer>,
+}
+
+impl Placement {
+    /// The address by which this host reaches `server`.
+    pub(super) fn server_address(&self) -> Address {
+        let host = match self.server.host.as_str() {
+            "0.0.0.0" => "127.0.0.1",
+            "::" => "::1",
+            host => host,
+        };
+        Address { host: host.to_owned(), port: self.server.port }
+    }
+
+    pub(super) fn peer_id(&self) -> u16 {
+        self.peers.iter().map(|peer| peer.id).max().unwrap_or(0) + 1
+    }
+
+    /// This PgBouncer, as a later one knows it.
+    pub(super) fn peer(&self, directory: &Directory) -> Peer {
+        Peer { id: self.peer_id(), listen: self.listen.to_string(), socket_dir: directory.socket_dir() }
+    }
 }
 
 pub(super) struct State {
     /// Identifies this process to the leader.
     pub id: u64,
     pub settings: watch::Sender<PoolerSettings>,
-    /// The address on which the proxy's read-write port listens.
-    pub server: Address,
+    pub placement: Placement,
     /// The proxy's other settings.
     pub live: LiveSettings,
     pub destinations: watch::Receiver<Destinations>,
     pub directory: Directory,
     /// The inputs and the results of the task that pauses PgBouncer.
     pub control: Shared,
+    /// Also in `control`.
+    pub own: Arc<Own>,
+    /// The executable that was started last.
+    pub program: watch::Sender<Option<Program>>,
     /// The key in use. It changes only after PgBouncer has loaded the CA certificates that came with it.
     pub key: watch::Sender<Option<String>>,
     pub announcement: watch::Sender<Option<Announcement>>,
     /// The leader's latest roles.
     pub roles: watch::Sender<Option<Arc<Roles>>>,
+    /// The leader's latest request for new server connections.
+    pub reconnect: watch::Sender<u64>,
+    /// The [stalled](Health::stalled) processes that the leader does not have.
+    pub ended: watch::Sender<Vec<u32>>,
     pub health: watch::Sender<Health>,
     pub is_stopping: watch::Sender<bool>,
 }
@@ -53,22 +98,31 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(
         settings: PoolerSettings,
-        server: Address,
+        placement: Placement,
         live: LiveSettings,
         destinations: watch::Receiver<Destinations>,
         directory: Directory,
     ) -> anyhow::Result<State> {
-        let mut control =
-            Shared::new(admin_login(&settings)?, String::new(), StatusHandle::new().0, Poolers::default());
-        control.socket = Some(directory.socket(settings.listen.port));
+        let mut control = Shared::new(
+            admin_login(&settings, &placement)?,
+            String::new(),
+            StatusHandle::new().0,
+            Poolers::default(),
+        );
+        let own = Arc::new(Own::new(directory.socket(placement.listen.port)));
+        control.own = Some(Arc::clone(&own));
         Ok(State {
             id: random::nonzero_u64()?,
             settings: watch::Sender::new(settings),
-            server,
+            placement,
             live,
             destinations,
             directory,
             control,
+            own,
+            program: watch::Sender::default(),
+            reconnect: watch::Sender::default(),
+            ended: watch::Sender::default(),
             key: watch::Sender::default(),
             announcement: watch::Sender::default(),
             roles: watch::Sender::default(),
@@ -89,9 +143,9 @@ impl State {
 }
 
 /// A new login for the admin console.
-pub(super) fn admin_login(settings: &PoolerSettings) -> anyhow::Result<PgBouncer> {
+pub(super) fn admin_login(settings: &PoolerSettings, placement: &Placement) -> anyhow::Result<PgBouncer> {
     Ok(PgBouncer {
-        hosts: vec![settings.listen.clone()],
+        hosts: vec![placement.listen.clone()],
         // No role has this name.
         username: format!("primacy_{}", secret::generate()?),
         password: Some(Secret(secret::generate()?)),

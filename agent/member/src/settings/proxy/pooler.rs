@@ -10,16 +10,18 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-const KEYS: [&str; 6] = ["listen", "key_file", "program", "drain_timeout", "pause_timeout", "settings"];
+const KEYS: [&str; 7] =
+    ["listen", "read_only", "key_file", "program", "drain_timeout", "pause_timeout", "settings"];
 
 /// The beginnings of the names of PgBouncer's settings on which the proxy depends.
-const MANAGED: [&str; 11] = [
+const MANAGED: [&str; 12] = [
     "admin_users",
     "auth_",
     "conffile",
     "listen_addr",
     "listen_port",
     "logfile",
+    "peer_id",
     "pidfile",
     "pool_mode",
     "so_reuseport",
@@ -32,6 +34,8 @@ const MANAGED: [&str; 11] = [
 pub struct PoolerSettings {
     /// The address for pooled sessions.
     pub listen: Address,
+    /// The address for pooled sessions on the standbys.
+    pub read_only: Option<Address>,
     /// The file with the key by which the agents recognize the pooler.
     pub key_file: PathBuf,
     /// PgBouncer's executable; `None` if it is searched for.
@@ -58,9 +62,11 @@ impl PoolerSettings {
         let mut keys = Keys { path: "proxy.pooler", section, errors: Vec::new() };
         keys.check_names(&KEYS);
         let mut address = None;
+        let mut read_only = None;
         let mut key_file = None;
         let mut program = None;
         keys.set("listen", LISTEN_SYNTAX, listen, &mut address);
+        keys.set("read_only", LISTEN_SYNTAX, listen, &mut read_only);
         keys.set("key_file", "a path", path, &mut key_file);
         keys.set("program", "a path", path, &mut program);
         let options = options(&mut keys);
@@ -74,17 +80,33 @@ impl PoolerSettings {
         if proxy["read_write"].is_null() {
             errors.push("proxy.pooler: PgBouncer connects to proxy.read_write; set that too".to_owned());
         }
-        for key in ["read_write", "read_only", "http"] {
-            if address.is_some() && listen(&proxy[key]).flatten() == address {
-                errors.push(format!("proxy.pooler.listen: this is also the address of proxy.{key}"));
+        if read_only.is_some() && proxy["read_only"].is_null() {
+            errors.push(
+                "proxy.pooler.read_only: PgBouncer connects to proxy.read_only; set that too".to_owned(),
+            );
+        }
+        if read_only.is_some() && read_only == address {
+            errors.push("proxy.pooler.read_only: this is also the address of proxy.pooler.listen".to_owned());
+        }
+        for (own, address) in [("listen", &address), ("read_only", &read_only)] {
+            for key in ["read_write", "read_only", "http"] {
+                if address.is_some() && listen(&proxy[key]).flatten() == *address {
+                    errors.push(format!("proxy.pooler.{own}: this is also the address of proxy.{key}"));
+                }
             }
         }
         match (address, key_file) {
             (Some(listen), Some(key_file)) if errors.is_empty() => {
-                Ok(Some(PoolerSettings { listen, key_file, program, options, settings }))
+                Ok(Some(PoolerSettings { listen, read_only, key_file, program, options, settings }))
             }
             _ => Err(errors),
         }
+    }
+
+    /// The addresses for clients, each with its key in the section `proxy`.
+    pub fn addresses(&self) -> impl Iterator<Item = (&'static str, &Address)> {
+        let read_only = self.read_only.iter().map(|address| ("pooler.read_only", address));
+        [("pooler.listen", &self.listen)].into_iter().chain(read_only)
     }
 }
 
@@ -156,6 +178,10 @@ mod tests {
     fn errors_name_the_key_and_stop_the_proxy() {
         for (keys, expected) in [
             ("listen: 'a:1'", "proxy.pooler.listen: this is also the address of proxy.read_write"),
+            (
+                "listen: 'a:2', read_only: 'a:3'",
+                "proxy.pooler.read_only: PgBouncer connects to proxy.read_only",
+            ),
             ("listen: 6432", "proxy.pooler.listen: expected HOST:PORT"),
             ("", "proxy.pooler.listen: missing"),
             ("listen: 'a:2', setting: {}", "proxy.pooler.setting: unknown key; did you mean \"settings\"?"),

@@ -345,7 +345,7 @@ groups:
           description: "Resume it in its admin console."
           manual: /usr/share/primacy/docs/operations/pgbouncer.md#troubleshooting
       - alert: PrimacyPoolerFailing
-        expr: primacy_proxy_pooler_failing == 1
+        expr: primacy_proxy_pooler_failing == 1 or primacy_proxy_read_only_pooler_failing == 1
         for: 1m
         labels:
           severity: critical

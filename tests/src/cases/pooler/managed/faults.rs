@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::planned::{DRIVERS, saturating};
+use super::planned::{DRIVERS, SATURATING};
 use super::{check_writer, start, switch_over, wait_synchronous};
 use crate::application::{self, Application, PoolerHost};
 use crate::cases::harness::{Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
@@ -27,7 +27,7 @@ fn spawn_confirmed_switchover(member: &Node) -> Result<Job> {
 
 pub(crate) fn long_transactions(cluster: &Cluster) -> Result<()> {
     let [first, second] = start::<2>(cluster, None)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
     let mut writer = host.spawn_writer()?;
 
     println!("  a transaction of 10 s ends, and the switchover follows");
@@ -70,10 +70,10 @@ pub(crate) fn long_transactions(cluster: &Cluster) -> Result<()> {
 
 pub(crate) fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
     let [first, ..] = start::<3>(cluster, None)?;
-    let mut host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let mut host = PoolerHost::start(cluster, cluster.client(), &first)?;
     host.restart_with("drain_timeout: 8\npause_timeout: 10")?;
     wait_until("the former proxy is forgotten", TIMEOUT, || {
-        Ok(first.get("/diagnostics")?.body["poolers"].as_array().is_some_and(|all| all.len() == 1))
+        Ok(first.get("/diagnostics")?.body["poolers"].as_array().is_some_and(|all| all.len() == 2))
     })?;
 
     println!("  the proxy is frozen");
@@ -105,10 +105,10 @@ pub(super) fn failover(cluster: &Cluster) -> Result<()> {
     const WORKERS: usize = 4;
     application::install(cluster)?;
     let [first, ..] = start::<3>(cluster, None)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
     let mut applications = Vec::new();
     for driver in DRIVERS {
-        applications.push(Application::start_on(&host.shell, driver, &host.pooled, saturating(&host))?);
+        applications.push(Application::start_on(&host.shell, driver, &host.pooled, SATURATING)?);
     }
     for is_power_loss in [true, false] {
         let old = wait_synchronous(cluster)?;
@@ -161,7 +161,7 @@ pub(super) fn failover(cluster: &Cluster) -> Result<()> {
 /// PgBouncer's login reaches a server that has crashed, because the agent is late.
 pub(crate) fn login_after_crash(cluster: &Cluster) -> Result<()> {
     let [primary, _] = start::<2>(cluster, None)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &primary, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &primary)?;
     let after = |file: &str| {
         let wait = format!(r"\! until [ -e {file} ]; do sleep 0.01; done");
         let client = host.spawn_sql("", &["SELECT 1", &wait, "SELECT txid_current()"])?;
@@ -182,4 +182,40 @@ pub(crate) fn login_after_crash(cluster: &Cluster) -> Result<()> {
     primary.signal(&[Target::Agent], Signal::Continue)?;
     first.wait(TIMEOUT)?.checked()?;
     second.wait(TIMEOUT)?.checked().map(drop)
+}
+
+/// A cancel request ends the statement for which a drain waits, and harms no other client of its pool.
+pub(super) fn cancel_in_pause(cluster: &Cluster) -> Result<()> {
+    let [first, second] = start::<2>(cluster, None)?;
+    let mut host = PoolerHost::start(cluster, cluster.client(), &first)?;
+    host.restart_with("drain_timeout: 60\npause_timeout: 90")?;
+    let mut writer = host.spawn_pgbench("", "-c8 -R200", "SELECT 1;")?;
+    let long = host.spawn_sql("application_name=report", &["SELECT pg_sleep(600)"])?;
+    first.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1")?;
+    let switchover = first.spawn(&[&first.program(), "switchover", "--force", "-c", &first.config_file()])?;
+    wait_until("the pooler is paused", TIMEOUT, || Ok(host.metric("pooler_paused")? == 1))?;
+    host.shell.sh("pkill -INT -x psql")?;
+    let cancelled = long.wait(TIMEOUT)?.text;
+    ensure!(cancelled.contains("canceling statement due to user request"), "{cancelled}");
+    switchover.wait(TIMEOUT)?.checked()?;
+    ensure!(cluster.wait_primary()? == second);
+    host.sql("", "SELECT txid_current()")?;
+    check_writer(&mut writer)
+}
+
+/// A client stops reading a large result, and the operator ends its session.
+pub(super) fn stalled_client(cluster: &Cluster) -> Result<()> {
+    let [first, second] = start::<2>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
+    let copy = r"\copy (SELECT repeat('x', 1000) FROM generate_series(1, 1000000)) TO PROGRAM 'sleep 600'";
+    let _stalled = host.spawn_sql("", &[copy])?;
+    let blocked = "FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'ClientWrite'";
+    first.wait_sql(&format!("SELECT count(*) {blocked}"), "1")?;
+    sleep(Duration::from_secs(3));
+    ensure!(host.metric("pool_servers_busy")? == 1, "a client with a live session was disconnected");
+    first.sql(&format!("SELECT pg_terminate_backend(pid) {blocked}"))?;
+    wait_until("the pooler disconnects the client", TIMEOUT, || Ok(host.metric("pool_servers_busy")? == 0))?;
+    spawn_confirmed_switchover(&first)?.wait(TIMEOUT)?.checked()?;
+    ensure!(cluster.wait_primary()? == second && !first.log().contains("postponed the switchover"));
+    Ok(())
 }

@@ -1,7 +1,12 @@
 //! Cases for the pooler of `primacy setup-proxy --pooler`, in a cluster that `primacy init` has made.
 
+mod changes;
+mod comparison;
 mod faults;
+mod handover;
 mod planned;
+mod reads;
+mod scale;
 mod session_state;
 mod setup;
 mod speed;
@@ -11,7 +16,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::application;
+use crate::application::{self, PoolerHost};
 use crate::cases::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::cluster::deployment;
 
@@ -21,8 +26,14 @@ pub(crate) const CASES: &[Case] = &[
     Case::full("pooler-password", setup::changed_verifier),
     Case::full("pooler-session-state", session_state::ends_with_the_transaction),
     Case::full("pooler-tls", setup::client_tls),
-    Case::full("pooler-planned", planned::with_newest_pgbouncer).with_spares(),
-    Case::full("pooler-planned-installed", planned::with_installed_pgbouncer).with_spares(),
+    Case::full("pooler-planned", planned::every_change).with_spares(),
+    Case::full("pooler-changes", changes::reach_new_clients),
+    Case::full("pooler-comparison", comparison::with_the_unpooled_port),
+    Case::full("pooler-handover", handover::refuses_no_client),
+    Case::full("pooler-reads", reads::follow_the_standbys),
+    Case::full("pooler-scale", scale::many_clients_and_roles),
+    Case::full("pooler-cancel", faults::cancel_in_pause),
+    Case::full("pooler-stalled-client", faults::stalled_client),
     Case::full("pooler-long-transaction", faults::long_transactions),
     Case::full("pooler-silence", faults::silent_proxy_and_leader),
     Case::full("pooler-failover", faults::failover),
@@ -74,19 +85,28 @@ fn switch_over(cluster: &Cluster) -> Result<Node> {
     Ok(new)
 }
 
-/// Fails if the job of [`PoolerHost::spawn_writer`](application::PoolerHost::spawn_writer) has seen an error.
+/// Fails if the job of [`PoolerHost::spawn_writer`] has seen an error.
 fn check_writer(writer: &mut Job) -> Result<()> {
-    ensure!(writer.is_running(), "a pooled client has failed: {}", writer.text());
+    // pgbench continues with its other clients.
+    let has_failed = !writer.is_running() || writer.text().contains("error");
+    ensure!(!has_failed, "a pooled client has failed: {}", writer.text());
     Ok(())
+}
+
+/// Keeps a client connected. A database without any loses its server connections, and with them all outdated state.
+fn connect_idle(host: &PoolerHost, login: &str) -> Result<Job> {
+    let client = host.spawn_sql(login, &["SELECT 'connected'", r"\! sleep 3600"])?;
+    wait_until("the idle client has connected", TIMEOUT, || Ok(client.text().contains("connected")))?;
+    Ok(client)
 }
 
 /// Waits until the finding of `primacy doctor` for the pooler contains `expected`.
 fn wait_for_diagnosis(member: &Node, expected: &str) -> Result<()> {
     wait_until(&format!("doctor reports {expected:?}"), TIMEOUT, || {
         let report = member.cli(&["doctor", "--verbose"])?.text;
-        // The text of a problem is on the line after its check.
+        // The host has two poolers, and the text of a problem follows its check.
         let finding: String =
-            report.lines().skip_while(|line| !line.contains("route.pooler")).take(2).collect();
+            report.lines().skip_while(|line| !line.contains("route.pooler")).take(6).collect();
         ensure!(finding.contains(expected), "{finding}");
         Ok(true)
     })

@@ -1,6 +1,5 @@
 //! Every planned change, while four drivers on each of two hosts saturate the machine.
 
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -22,18 +21,8 @@ const SWITCHOVERS: usize = 10;
 /// The time limit of a command, in seconds.
 const COMMAND_TIMEOUT: u64 = 900;
 
-pub(crate) fn with_newest_pgbouncer(cluster: &Cluster) -> Result<()> {
-    every_change(cluster, Some(&postgres::newest_pgbouncer()?))
-}
-
-pub(crate) fn with_installed_pgbouncer(cluster: &Cluster) -> Result<()> {
-    every_change(cluster, None)
-}
-
-/// The variables for a driver with four workers on `host`.
-pub(super) fn saturating(host: &PoolerHost) -> &'static str {
-    if host.prepares_statements { "WORKERS=4" } else { "WORKERS=4 UNPREPARED=1" }
-}
+/// The variables for a driver with four workers.
+pub(super) const SATURATING: &str = "WORKERS=4";
 
 struct Load {
     pooled: Vec<Application>,
@@ -67,7 +56,7 @@ impl Load {
     }
 }
 
-fn every_change(cluster: &Cluster, pgbouncer: Option<&Path>) -> Result<()> {
+pub(super) fn every_change(cluster: &Cluster) -> Result<()> {
     ensure!(
         postgres::major()? < NEW_MAJOR,
         Skipped(format!("this needs a version before PostgreSQL {NEW_MAJOR}"))
@@ -81,10 +70,10 @@ fn every_change(cluster: &Cluster, pgbouncer: Option<&Path>) -> Result<()> {
     let mut hosts = Vec::new();
     let mut pooled = Vec::new();
     for shell in [cluster.client(), spare] {
-        let host = PoolerHost::start(cluster, shell, &first, pgbouncer)?;
-        println!("  PgBouncer {}, prepared statements: {}", host.version, host.prepares_statements);
+        let host = PoolerHost::start(cluster, shell, &first)?;
+        println!("  PgBouncer {}", host.version);
         for driver in DRIVERS {
-            pooled.push(Application::start_on(&host.shell, driver, &host.pooled, saturating(&host))?);
+            pooled.push(Application::start_on(&host.shell, driver, &host.pooled, SATURATING)?);
         }
         hosts.push(host);
     }
@@ -120,6 +109,10 @@ fn every_change(cluster: &Cluster, pgbouncer: Option<&Path>) -> Result<()> {
     let bin_dir = new_programs.to_string_lossy();
     run(&wait_synchronous(cluster)?, &["upgrade-postgres", "--to", &to, "--bin-dir", &bin_dir, "--force"])?;
     ensure!(hosts[1].sql("", "SHOW server_version_num")?.starts_with(&to));
+    ensure!(
+        hosts[1].sql("", r"\echo :SERVER_VERSION_NUM")?.starts_with(&to),
+        "a new client is told the old version"
+    );
     load.check("the major upgrade")?;
 
     let primary = cluster.wait_primary()?;

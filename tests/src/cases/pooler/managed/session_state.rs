@@ -2,10 +2,9 @@
 
 use anyhow::{Result, ensure};
 
-use super::start;
+use super::{connect_idle, start};
 use crate::application::PoolerHost;
 use crate::cases::harness::{Cluster, TIMEOUT};
-use crate::system::postgres;
 
 /// A statement that leaves state, and a condition that holds without it.
 const STATES: [(&str, &str); 9] = [
@@ -24,31 +23,23 @@ const SCHEMA: &str = "CREATE ROLE tenant; GRANT tenant TO app; CREATE SEQUENCE c
     CREATE FUNCTION has_currval() RETURNS bool LANGUAGE plpgsql AS
         'BEGIN RETURN currval(''counter'') > 0; EXCEPTION WHEN object_not_in_prerequisite_state THEN RETURN false; END'";
 
-/// With the installed PgBouncer and the newest one.
 pub(crate) fn ends_with_the_transaction(cluster: &Cluster) -> Result<()> {
     let [member] = start::<1>(cluster, None)?;
     member.sql(SCHEMA)?;
-    let newest = postgres::newest_pgbouncer()?;
-    for program in [None, Some(newest.as_path())] {
-        let mut host = PoolerHost::start(cluster, cluster.client(), &member, program)?;
-        host.restart_with("settings: {default_pool_size: 1}")?;
-        let session = host.sql("", "SELECT pg_backend_pid()")?;
-        for (statement, is_absent) in STATES {
-            host.sql("", statement)?;
-            let found = host.sql("", &format!("SELECT {is_absent}"))?;
-            ensure!(found == "t", "with PgBouncer {}, the next client sees {statement}", host.version);
-        }
-        let zone = host
-            .spawn_sql("", &["SET TimeZone = 'Asia/Tokyo'", "SHOW TimeZone"])?
-            .wait(TIMEOUT)?
-            .checked()?;
-        ensure!(zone == "Asia/Tokyo", "a client has lost its time zone");
-        ensure!(host.sql("", "SHOW TimeZone")? != zone, "the next client has that time zone");
-        if host.prepares_statements {
-            check_prepared_statements(&host)?;
-        }
-        ensure!(host.sql("", "SELECT pg_backend_pid()")? == session, "the server session was not reused");
+    let mut host = PoolerHost::start(cluster, cluster.client(), &member)?;
+    host.restart_with("settings: {default_pool_size: 1}")?;
+    let _idle = connect_idle(&host, "")?;
+    let session = host.sql("", "SELECT pg_backend_pid()")?;
+    for (statement, is_absent) in STATES {
+        host.sql("", statement)?;
+        ensure!(host.sql("", &format!("SELECT {is_absent}"))? == "t", "the next client sees {statement}");
     }
+    let zone =
+        host.spawn_sql("", &["SET TimeZone = 'Asia/Tokyo'", "SHOW TimeZone"])?.wait(TIMEOUT)?.checked()?;
+    ensure!(zone == "Asia/Tokyo", "a client has lost its time zone");
+    ensure!(host.sql("", "SHOW TimeZone")? != zone, "the next client has that time zone");
+    check_prepared_statements(&host)?;
+    ensure!(host.sql("", "SELECT pg_backend_pid()")? == session, "the server session was not reused");
     Ok(())
 }
 

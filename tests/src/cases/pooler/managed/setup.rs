@@ -1,5 +1,6 @@
 //! The setup of a pooler, its logins, and its everyday operation.
 
+use crate::system::postgres;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -14,11 +15,13 @@ use crate::lab::program::Program;
 pub(crate) fn from_setup_to_switchover(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
     refuse_mistakes(cluster, &first)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
     check_logins(&host, &first)?;
     let mut writer = host.spawn_writer()?;
     wait_for_diagnosis(&first, "app in postgres: 1 clients")?;
+    wait_for_diagnosis(&first, &format!("PgBouncer {}", host.version))?;
     ensure!(host.metric("pool_clients")? == 1 && host.metric("pooler_running")? == 1);
+    host.hand_over("USR2")?;
     let second = switch_over(cluster)?;
     ensure!(host.sql("", "SELECT host(inet_server_addr())")? == second.host.address());
     check_writer(&mut writer)
@@ -29,16 +32,18 @@ fn refuse_mistakes(cluster: &Cluster, member: &Node) -> Result<()> {
     let client = cluster.client();
     let agent = cluster.lab().agent();
     let old = client.home().join("old-pgbouncer");
-    fs::write(&old, "#!/bin/sh\necho PgBouncer 1.15.0\n")?;
+    fs::write(&old, "#!/bin/sh\necho PgBouncer 1.26.0\n")?;
     fs::set_permissions(&old, fs::Permissions::from_mode(0o755))?;
+    let usable = format!("--pgbouncer {}", postgres::newest_pgbouncer()?.display());
     let refuse = |options: &str, expected: &str| {
-        let output = PoolerHost::set_up(&client, &agent, member, options)?;
+        let program = if options.contains("--pgbouncer") { "" } else { &usable };
+        let output = PoolerHost::set_up(&client, &agent, member, &format!("{program} {options}"))?;
         ensure!(!output.success && output.text.contains(expected), "{options}: {}", output.text);
         ensure!(!client.home().join("pooler").exists(), "{options} has left a file");
         Ok(())
     };
     refuse("--pgbouncer /nowhere/pgbouncer", "could not run /nowhere/pgbouncer")?;
-    refuse("--pgbouncer old-pgbouncer", "needs 1.18 or later")?;
+    refuse("--pgbouncer old-pgbouncer", "needs 1.26.1 or later; install the package pgbouncer from")?;
     refuse("--token primacy1.typo", "incomplete or mistyped")?;
     let other = occupy_port(&client)?;
     refuse("", "--pooler-port")?;
@@ -71,11 +76,13 @@ fn check_logins(host: &PoolerHost, primary: &Node) -> Result<()> {
     becomes("password=wrong", false)?;
     primary.sql(
         r#"CREATE ROLE boss LOGIN SUPERUSER PASSWORD 'app'; CREATE ROLE "a ""later"" rôle" LOGIN PASSWORD 'app';
-           CREATE ROLE deputy LOGIN PASSWORD 'app' IN ROLE boss; CREATE ROLE expired LOGIN PASSWORD 'app' VALID UNTIL '2000-01-01'"#,
+           CREATE ROLE deputy LOGIN PASSWORD 'app' IN ROLE boss; CREATE ROLE expired LOGIN PASSWORD 'app' VALID UNTIL '2000-01-01';
+           CREATE ROLE runner LOGIN PASSWORD 'app' IN ROLE pg_execute_server_program;
+           CREATE ROLE copier LOGIN PASSWORD 'app' IN ROLE replicator"#,
     )?;
     becomes(LATER, true)?;
     let verifiers = host.shell.sh("cat primacy-pooler-*/roles.txt")?;
-    for role in ["boss", "deputy", "expired", "postgres", "replicator", "rewinder"] {
+    for role in ["boss", "deputy", "expired", "runner", "copier", "postgres", "replicator", "rewinder"] {
         ensure!(verifiers.contains("\"app\"") && !verifiers.contains(&format!("\"{role}\"")), "{role}");
     }
     primary.sql(r#"ALTER ROLE "a ""later"" rôle" PASSWORD 'changed'"#)?;
@@ -87,7 +94,7 @@ fn check_logins(host: &PoolerHost, primary: &Node) -> Result<()> {
 
 pub(crate) fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
-    let mut host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let mut host = PoolerHost::start(cluster, cluster.client(), &first)?;
     let mut writer = host.spawn_writer()?;
 
     println!("  a setting that PgBouncer rejects");
@@ -157,13 +164,18 @@ pub(crate) fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A connected client cannot get a server connection after its role has a new verifier, and must learn that soon.
+/// A connected client keeps working after its role has a new verifier. Once it needs a new server connection, it must learn soon
+/// that it has to log in again.
 pub(crate) fn changed_verifier(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
     let mut writer = host.spawn_writer()?;
     wait_until("the client connects", TIMEOUT, || Ok(host.metric("pool_clients")? == 1))?;
-    first.sql("ALTER ROLE app PASSWORD 'app'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app' AND state = 'idle'")?;
+    first.sql("ALTER ROLE app PASSWORD 'app'; CREATE ROLE later LOGIN PASSWORD 'app'")?;
+    wait_until("the pooler has the new roles", TIMEOUT, || host.sql("user=later", "SELECT 1").map(|_| true))?;
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    check_writer(&mut writer)?;
+    first.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ('app', 'later')")?;
     wait_until("the client is disconnected", TIMEOUT, || Ok(!writer.is_running()))?;
     let mut writer = host.spawn_writer()?;
     wait_until("the new client has a server", TIMEOUT, || Ok(host.metric("pool_servers")? == 1))?;
@@ -174,7 +186,7 @@ pub(crate) fn changed_verifier(cluster: &Cluster) -> Result<()> {
 
 pub(super) fn client_tls(cluster: &Cluster) -> Result<()> {
     let [first, _] = start::<2>(cluster, None)?;
-    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first)?;
     let home = host.shell.home().display().to_string();
     host.add_settings(&format!(
         "settings: {{client_tls_sslmode: require, client_tls_cert_file: {home}/own.crt, client_tls_key_file: {home}/own.key}}"
