@@ -20,6 +20,8 @@ pub(crate) const STOP_LOGINS: &str = "SET default_pool_size = 1";
 pub(crate) struct Own {
     /// The Unix socket of its admin console.
     pub socket: PathBuf,
+    /// Set at each pause, and cleared by the reader.
+    pub has_paused: watch::Sender<bool>,
     /// A newer process of the proxy gets the new clients.
     pub is_replaced: watch::Sender<bool>,
     /// PgBouncer has been told to close its port and to serve its remaining clients. It then resumes only single databases.
@@ -28,6 +30,11 @@ pub(crate) struct Own {
 
 impl Own {
     pub(crate) fn new(socket: PathBuf) -> Own {
-        Own { socket, is_replaced: watch::Sender::default(), has_closed_port: watch::Sender::default() }
+        Own {
+            socket,
+            has_paused: watch::Sender::default(),
+            is_replaced: watch::Sender::default(),
+            has_closed_port: watch::Sender::default(),
+        }
     }
 }

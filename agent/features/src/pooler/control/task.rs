@@ -186,6 +186,9 @@ impl<'a> Task<'a> {
                 let pauses = pauses.map(|pools| [pools.pause(), load_own(shared, PAUSED_FILE)].concat());
                 let errors = commands::run(console, pauses.collect()).await?;
                 self.has_stopped_logins = false;
+                if let Some(own) = &shared.own {
+                    own.has_paused.send_replace(true);
+                }
                 match errors.first() {
                     None if self.controller.is_draining() => {
                         self.announce("paused", "paused PgBouncer for a planned shutdown")

@@ -11,11 +11,13 @@ use crate::pooler::instances::Report;
 use crate::pooler::protocol::Roles;
 use crate::routing::discovery::Port;
 use anyhow::{Context as _, Result};
+use primacy_core::policy::pooler::LoginFailure;
 use primacy_member::host::tasks::try_blocking;
 use primacy_member::settings::PoolerSettings;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The time between two readings of the pools and of the [`Inputs`].
@@ -23,6 +25,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time limit of one round, with its waits for logins.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The least time between two rounds that failed logins cause.
+const FAILURE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time that the standbys get to replay a change of the roles.
 const REPLAY_TIME: Duration = Duration::from_millis(500);
@@ -74,6 +79,7 @@ pub(super) struct Keeper<'a> {
     /// When it arrived.
     requested_at: Instant,
     read_servers: ReadServers,
+    login_failures: watch::Receiver<Option<LoginFailure>>,
 }
 
 impl<'a> Keeper<'a> {
@@ -104,6 +110,7 @@ impl<'a> Keeper<'a> {
             reconnect: *state.reconnect.borrow(),
             requested_at: Instant::now(),
             read_servers: ReadServers::default(),
+            login_failures: state.control.login_failure.subscribe(),
         })
     }
 
@@ -133,6 +140,11 @@ impl<'a> Keeper<'a> {
         self.state.placement.port == Port::ReadOnly
     }
 
+    /// Without a route, the proxy holds PgBouncer's logins, and a replacement would abort them.
+    fn has_route(&self) -> bool {
+        self.state.control.member.borrow().primary_since.is_some()
+    }
+
     async fn keep_current(&mut self) -> Result<Infallible> {
         let state = self.state;
         let mut console = open_socket(&state.own.socket, &state.control.settings).await?;
@@ -146,9 +158,13 @@ impl<'a> Keeper<'a> {
         loop {
             let open = destinations.borrow().read_only.open.clone();
             limited(self.round(&mut console, is_requested)).await?;
-            let poll = Instant::now() + POLL_INTERVAL;
+            let end = Instant::now();
+            let poll = end + POLL_INTERVAL;
+            let due = self.outdated.next().filter(|_| self.has_route());
+            let mut failures = self.login_failures.clone();
             is_requested = tokio::select! {
-                () = sleep_until(self.outdated.next().map_or(poll, |due| due.min(poll))) => false,
+                () = sleep_until(due.map_or(poll, |due| due.min(poll))) => false,
+                _ = async { tokio::join!(failures.changed(), sleep_until(end + FAILURE_INTERVAL)) } => false,
                 Ok(_) = destinations.wait_for(|now| now.read_only.open != open), if self.serves_reads() => false,
                 _ = roles.changed() => false,
                 _ = reconnect.changed() => false,
@@ -174,6 +190,8 @@ impl<'a> Keeper<'a> {
         let failure = unreadable.or(unwritten).map(|error| format!("{error:#}"));
         state.set_problem(self.rejection.clone().or(failure));
         let reconnect = *state.reconnect.borrow();
+        let has_failed = self.login_failures.has_changed()?
+            && *self.login_failures.borrow_and_update() == Some(LoginFailure::Other);
         let pools = console.show("POOLS").await?;
         let has_moved = self.serves_reads() && self.read_servers.update(&state.destinations.borrow());
         if has_moved {
@@ -188,7 +206,16 @@ impl<'a> Keeper<'a> {
         if is_asked || is_requested || has_moved {
             self.outdated.mark_all(&pools, now);
         }
-        self.replace_outdated(console, &pools).await?;
+        let delay = if self.serves_reads() { REPLAY_TIME } else { Duration::ZERO };
+        self.outdated.note_roles(&self.roles, &pools, now + delay);
+        if state.own.has_paused.send_replace(false) {
+            self.outdated.note_pause();
+        }
+        self.outdated.note_logins(&pools, has_failed && self.has_route(), now);
+        self.outdated.note_use(&pools, &console.show("STATS").await?, now);
+        if self.has_route() || has_moved {
+            self.replace_outdated(console).await?;
+        }
         self.publish(console, &pools).await
     }
 
@@ -243,10 +270,7 @@ impl<'a> Keeper<'a> {
         Ok(None)
     }
 
-    async fn replace_outdated(&mut self, console: &mut Console, pools: &[Row]) -> Result<()> {
-        let delay = if self.serves_reads() { REPLAY_TIME } else { Duration::ZERO };
-        self.outdated.note_roles(&self.roles, pools, Instant::now() + delay);
-        self.outdated.note_use(pools, &console.show("STATS").await?, Instant::now());
+    async fn replace_outdated(&mut self, console: &mut Console) -> Result<()> {
         let due = self.outdated.due(Instant::now());
         if !due.is_empty() {
             let commands = due.iter().map(|name| format!("RECONNECT {}", identifier(name))).collect();

@@ -32,11 +32,19 @@ pub(super) struct Outdated {
     /// The time of each recent replacement.
     replaced: BTreeMap<String, Instant>,
     unused: BTreeMap<String, Unused>,
+    /// For each database, the roles that have had a server connection since the last replacement.
+    served: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Outdated {
     pub(super) fn new(roles: Arc<Roles>) -> Outdated {
-        Outdated { roles, pending: BTreeMap::new(), replaced: BTreeMap::new(), unused: BTreeMap::new() }
+        Outdated {
+            roles,
+            pending: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            unused: BTreeMap::new(),
+            served: BTreeMap::new(),
+        }
     }
 
     /// Marks the databases in which `roles` change a login, for the time `at`. `pools` must have been read after them.
@@ -82,6 +90,28 @@ impl Outdated {
         }
     }
 
+    /// After a login to the server `has_failed`, marks the databases of the pools that have lost all their connections. Such a pool
+    /// would reject its next request with that error, however much later. After a replacement, a new client causes a login instead.
+    pub(super) fn note_logins(&mut self, pools: &[Row], has_failed: bool, now: Instant) {
+        for pool in pools {
+            let database = pool.text("database");
+            let role = pool.text("user");
+            if established_servers(pool) > 0 {
+                self.served.entry(database.to_owned()).or_default().insert(role.to_owned());
+            } else if has_failed
+                && pool.number("sv_login") == 0
+                && self.served.get(database).is_some_and(|roles| roles.contains(role))
+            {
+                self.mark(database, now);
+            }
+        }
+    }
+
+    /// Records that a pause has made PgBouncer forget its pools' parameters.
+    pub(super) fn note_pause(&mut self) {
+        self.served.clear();
+    }
+
     fn mark(&mut self, database: &str, at: Instant) {
         if database != ADMIN_DATABASE {
             let earliest = self.replaced.get(database).map_or(at, |last| at.max(*last + INTERVAL));
@@ -106,6 +136,7 @@ impl Outdated {
     /// Records that the connections of `databases` have been replaced.
     pub(super) fn note_replaced(&mut self, databases: BTreeSet<String>, now: Instant) {
         self.pending.retain(|database, _| !databases.contains(database));
+        self.served.retain(|database, _| !databases.contains(database));
         self.replaced.retain(|_, last| now < *last + INTERVAL);
         self.replaced.extend(databases.into_iter().map(|database| (database, now)));
     }
@@ -130,6 +161,21 @@ mod tests {
         assert_eq!(outdated.next(), None);
         outdated.mark_all(&pools, start);
         assert_eq!(outdated.next(), Some(start + INTERVAL));
+    }
+
+    #[test]
+    fn a_role_that_is_refused_again_and_again_causes_one_replacement() {
+        let now = Instant::now();
+        let pool = |servers| [row(&[("database", "a"), ("user", "u"), ("sv_idle", servers)])];
+        let mut outdated = Outdated::new(Arc::default());
+        outdated.note_logins(&pool("1"), true, now);
+        outdated.note_logins(&pool("0"), false, now);
+        assert_eq!(outdated.next(), None);
+        outdated.note_logins(&pool("0"), true, now);
+        assert_eq!(outdated.next(), Some(now));
+        outdated.note_replaced(outdated.due(now), now);
+        outdated.note_logins(&pool("0"), true, now);
+        assert_eq!(outdated.next(), None);
     }
 
     #[test]

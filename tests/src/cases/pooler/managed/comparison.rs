@@ -120,7 +120,7 @@ impl Comparison<'_> {
 
     fn change(&mut self, round: usize, tenant: &'static str, database: &str) -> Result<()> {
         let setting = self.draw(&SETTINGS);
-        let statement = match self.random.between(0, 12) {
+        let statement = match self.random.between(0, 14) {
             0 | 1 => format!(r#"ALTER ROLE "{tenant}" SET {setting}"#),
             2 => format!(r#"ALTER ROLE "{tenant}" IN DATABASE "{database}" SET {setting}"#),
             3 => format!(r#"ALTER DATABASE "{database}" SET {setting}"#),
@@ -132,7 +132,7 @@ impl Comparison<'_> {
                 r#"ALTER ROLE "{tenant}" {}"#,
                 self.draw(&["LOGIN", "NOLOGIN", "VALID UNTIL '2000-01-01'"])
             ),
-            6 => format!(
+            6 | 12 | 13 => format!(
                 r#"ALTER ROLE "{tenant}" LOGIN VALID UNTIL 'infinity'; GRANT CONNECT ON DATABASE "{database}" TO PUBLIC"#
             ),
             7 => format!(r#"REVOKE CONNECT ON DATABASE "{database}" FROM PUBLIC"#),

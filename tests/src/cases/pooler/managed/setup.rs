@@ -3,6 +3,8 @@
 use crate::system::postgres;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -173,10 +175,12 @@ pub(crate) fn changed_verifier(cluster: &Cluster) -> Result<()> {
     wait_until("the client connects", TIMEOUT, || Ok(host.metric("pool_clients")? == 1))?;
     first.sql("ALTER ROLE app PASSWORD 'app'; CREATE ROLE later LOGIN PASSWORD 'app'")?;
     wait_until("the pooler has the new roles", TIMEOUT, || host.sql("user=later", "SELECT 1").map(|_| true))?;
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    sleep(Duration::from_secs(3));
     check_writer(&mut writer)?;
     first.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ('app', 'later')")?;
     wait_until("the client is disconnected", TIMEOUT, || Ok(!writer.is_running()))?;
+    // The pooler needs a moment to forget the failed login.
+    sleep(Duration::from_secs(2));
     let mut writer = host.spawn_writer()?;
     wait_until("the new client has a server", TIMEOUT, || Ok(host.metric("pool_servers")? == 1))?;
     switch_over(cluster)?;
