@@ -5,7 +5,7 @@ use super::terminal::{notify, print};
 use clap::Args;
 use primacy_features::pooler::managed::check_pooler;
 use primacy_features::proxy;
-use primacy_features::proxy::standalone::Configuration;
+use primacy_features::proxy::Configuration;
 use primacy_features::routing::sockets;
 use primacy_member::http;
 use primacy_member::settings::{ClientOptions, PoolerSettings, ProxySettings, Settings, Source, StoreUrl};

@@ -18,3 +18,4 @@ mod service;
 pub mod standalone;
 
 pub use embedded::embed;
+pub use running::Configuration;

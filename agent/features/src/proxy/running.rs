@@ -2,7 +2,6 @@
 
 use super::handover::{self, Predecessor, Successor};
 use super::service::Service;
-use super::standalone::Configuration;
 use crate::pooler::managed::{Placement, Pooler, check_pooler};
 use crate::routing::discovery::Port;
 use crate::routing::sockets::bind;
@@ -16,6 +15,12 @@ use tokio::time::timeout;
 
 /// File descriptors that clients cannot use up: for the threads, etcd and the agents.
 const RESERVED_FILES: usize = 128;
+
+/// The settings of `primacy proxy`.
+pub struct Configuration {
+    pub settings: Settings,
+    pub pooler: Option<PoolerSettings>,
+}
 
 pub(super) struct Running {
     settings: LiveSettings,

@@ -1,23 +1,16 @@
 //! `primacy proxy`: a process that only routes clients.
 
 use super::handover::{self, Predecessor, Successor};
-use super::running::Running;
+use super::running::{Configuration, Running};
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::OptionFuture;
 use primacy_member::log;
-use primacy_member::settings::{PoolerSettings, Settings};
 use primacy_os::systemd;
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
 
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The settings of `primacy proxy`.
-pub struct Configuration {
-    pub settings: Settings,
-    pub pooler: Option<PoolerSettings>,
-}
 
 /// Serves until `SIGTERM` or `SIGINT`, and then drains. `SIGHUP` calls `read`, and starts a new process if the configuration or an
 /// installed program needs one. `SIGUSR2` always starts one.

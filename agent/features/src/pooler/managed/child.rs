@@ -2,7 +2,7 @@
 
 use super::directory::Directory;
 use super::ini_files::Generator;
-use super::state::Placement;
+use super::placement::Placement;
 use crate::pooler::control::{Program, SERVING_FILE, TIMEOUT};
 use crate::pooler::protocol::Roles;
 use crate::routing::discovery::Port;

@@ -1,7 +1,7 @@
 //! Generates PgBouncer's files.
 
 use super::directory::{CANCEL_PORT, Directory};
-use super::state::Placement;
+use super::placement::{Peer, Placement};
 use crate::pooler::control::{PAUSED_FILE, SERVING_FILE};
 use crate::pooler::keys;
 use crate::pooler::protocol::Roles;
@@ -10,9 +10,8 @@ use primacy_member::host::secret;
 use primacy_member::settings::{PgBouncer, PoolerSettings, Settings};
 use primacy_os::text_files;
 use primacy_tls::ServerVerification;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 const ROLES_FILE: &str = "roles.txt";
@@ -75,16 +74,6 @@ pub(super) fn is_tls(name: &str) -> bool {
 /// The value of `default_pool_size`.
 pub(super) fn pool_size(pooler: &PoolerSettings) -> &str {
     pooler.settings.get("default_pool_size").map_or(POOL_SIZE, String::as_str)
-}
-
-/// A PgBouncer of an earlier process of the proxy. The newest one gets all cancel requests, and forwards those of the others.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Peer {
-    /// Its `peer_id`, which is part of its clients' cancel keys.
-    pub id: u16,
-    /// Its address for clients.
-    pub listen: String,
-    pub socket_dir: PathBuf,
 }
 
 /// The contents of the files, apart from the roles.

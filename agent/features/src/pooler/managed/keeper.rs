@@ -175,6 +175,12 @@ impl<'a> Keeper<'a> {
 
     /// `is_requested` is set after a reload of the proxy.
     async fn round(&mut self, console: &mut Console, is_requested: bool) -> Result<()> {
+        self.refresh_files(console, is_requested).await?;
+        let pools = self.refresh_connections(console, is_requested).await?;
+        self.publish(console, &pools).await
+    }
+
+    async fn refresh_files(&mut self, console: &mut Console, is_requested: bool) -> Result<()> {
         let state = self.state;
         let mut must_reload = is_requested;
         let mut unreadable = None;
@@ -189,6 +195,12 @@ impl<'a> Keeper<'a> {
         let unwritten = self.update_files(console, must_reload).await?;
         let failure = unreadable.or(unwritten).map(|error| format!("{error:#}"));
         state.set_problem(self.rejection.clone().or(failure));
+        Ok(())
+    }
+
+    /// Replaces the outdated server connections. Returns the pools as they were before that.
+    async fn refresh_connections(&mut self, console: &mut Console, is_requested: bool) -> Result<Vec<Row>> {
+        let state = self.state;
         let reconnect = *state.reconnect.borrow();
         let has_failed = self.login_failures.has_changed()?
             && *self.login_failures.borrow_and_update() == Some(LoginFailure::Other);
@@ -216,7 +228,7 @@ impl<'a> Keeper<'a> {
         if self.has_route() || has_moved {
             self.replace_outdated(console).await?;
         }
-        self.publish(console, &pools).await
+        Ok(pools)
     }
 
     /// Takes the latest `proxy.pooler.settings` if they work, and returns whether they do.

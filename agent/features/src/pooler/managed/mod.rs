@@ -11,7 +11,7 @@
 //! | `cancels` | forwards cancel requests during a pause |
 //! | `child` | runs the executable, and reads its log |
 //! | `ini_files`, `directory` | PgBouncer's configuration, and where it is |
-//! | `state` | what these parts share |
+//! | `state`, `placement` | what these parts share |
 //! | `pool_metrics` | the pools, and their metrics |
 
 mod cancels;
@@ -21,6 +21,7 @@ mod ini_files;
 mod keeper;
 mod leader;
 mod outdated;
+mod placement;
 mod pool_metrics;
 mod process;
 mod quiet;
@@ -28,9 +29,9 @@ mod stalled;
 mod standbys;
 mod state;
 
-pub(crate) use self::ini_files::Peer;
+pub(crate) use self::placement::{Peer, Placement};
 pub(crate) use self::pool_metrics::add_metrics;
-pub(crate) use self::state::{Health, Placement};
+pub(crate) use self::state::Health;
 
 use self::directory::Directory;
 use self::state::State;

@@ -2,7 +2,8 @@
 
 use super::child::{Log, login_failure, spawn};
 use super::keeper::{Inputs, Keeper, POLL_INTERVAL};
-use super::state::{Placement, State};
+use super::placement::Placement;
+use super::state::State;
 use crate::pooler::control::{Program, open_socket};
 use crate::routing::discovery::Port;
 use crate::routing::sockets::bind;

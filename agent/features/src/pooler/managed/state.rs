@@ -1,15 +1,15 @@
 //! The state that the parts of a pooler share.
 
 use super::directory::Directory;
-use super::ini_files::Peer;
+use super::placement::Placement;
 use crate::pooler::control::{Own, Program, Shared};
 use crate::pooler::drain::Poolers;
 use crate::pooler::protocol::{Pool, Roles};
-use crate::routing::discovery::{Destinations, Port};
+use crate::routing::discovery::Destinations;
 use primacy_core::policy::pooler::Announcement;
 use primacy_member::host::secret;
 use primacy_member::settings::live::LiveSettings;
-use primacy_member::settings::{Address, PgBouncer, PoolerSettings};
+use primacy_member::settings::{PgBouncer, PoolerSettings};
 use primacy_member::status::StatusHandle;
 use primacy_os::random;
 use primacy_tls::Secret;
@@ -32,39 +32,6 @@ pub(crate) struct Health {
     pub stalled: Vec<u32>,
     /// The last of the leader's requests for new server connections that is complete.
     pub reconnected: u64,
-}
-
-/// Where a PgBouncer listens, and where it connects.
-#[derive(Clone)]
-pub(crate) struct Placement {
-    /// The port of the proxy that it is in front of.
-    pub port: Port,
-    pub listen: Address,
-    /// The address on which that port listens.
-    pub server: Address,
-    /// The PgBouncers of the proxy's earlier processes that have the same `listen`.
-    pub peers: Vec<Peer>,
-}
-
-impl Placement {
-    /// The address by which this host reaches `server`.
-    pub(super) fn server_address(&self) -> Address {
-        let host = match self.server.host.as_str() {
-            "0.0.0.0" => "127.0.0.1",
-            "::" => "::1",
-            host => host,
-        };
-        Address { host: host.to_owned(), port: self.server.port }
-    }
-
-    pub(super) fn peer_id(&self) -> u16 {
-        self.peers.iter().map(|peer| peer.id).max().unwrap_or(0) + 1
-    }
-
-    /// This PgBouncer, as a later one knows it.
-    pub(super) fn peer(&self, directory: &Directory) -> Peer {
-        Peer { id: self.peer_id(), listen: self.listen.to_string(), socket_dir: directory.socket_dir() }
-    }
 }
 
 pub(super) struct State {
