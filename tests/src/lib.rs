@@ -23,7 +23,7 @@
 //! | [`supervisor`] | The background process that owns a lab's network and hosts |
 //! | [`host`] | A simulated host: its init process, services and files |
 //! | [`network`] | Network namespaces and the user-space switch that drops or delays packets |
-//! | [`system`], [`tally`] | The real machine's clock, paths, processes and packages; counting of results |
+//! | [`system`], [`tally`], `random` | The real machine's clock, paths, processes and packages; counting of results; seeded numbers |
 #![cfg_attr(
     not(feature = "full"),
     allow(dead_code, unused_imports, reason = "the omitted modules use these")
@@ -50,6 +50,8 @@ pub mod lab;
 pub mod network;
 #[cfg(feature = "full")]
 pub mod patroni;
+#[cfg(feature = "full")]
+mod random;
 #[cfg(feature = "full")]
 mod s3;
 pub mod supervisor;

@@ -3,7 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `run` | The main loop: rounds of faults, each followed by a check |
-//! | [`plan`], `random` | Generate the faults and their times from the seed |
+//! | [`plan`] | Generates the faults and their times from the seed |
 //! | `workload`, `restore` | pgbench and WAL archiving during the run, and a restore test afterwards |
 //! | `soak` | Pools, a subscriber, backups, maintenance between the rounds, and the checks of a long run |
 //! | [`life`] | `cargo lab life`: random operations on a cluster, with faults and mistakes during them |
@@ -14,7 +14,6 @@
 pub mod life;
 mod losses;
 pub mod plan;
-pub(crate) mod random;
 pub mod report;
 mod restore;
 mod run;

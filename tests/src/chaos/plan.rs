@@ -9,8 +9,8 @@
 
 use serde::Serialize;
 
-use super::random::Random;
 use crate::faults::kind::{Kind, NetworkFault, PlannedFault, TargetRole, Victim};
+use crate::random::Random;
 
 /// The number of faults in a round.
 pub(crate) const FAULTS_PER_ROUND: usize = 8;

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::chaos::random::Random;
+use crate::random::Random;
 
 /// The hosts that can be members. One more is kept for a drill.
 pub(super) const HOSTS: usize = 5;

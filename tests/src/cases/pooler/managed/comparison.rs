@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use super::{check_writer, connect_idle, start, switch_over};
 use crate::application::{LOGIN, PoolerHost};
 use crate::cases::harness::{Cluster, Node, TIMEOUT};
-use crate::chaos::random::Random;
+use crate::random::Random;
 
 const ROUNDS: usize = 30;
 const SESSIONS_PER_ROUND: usize = 3;

@@ -1,4 +1,4 @@
-//! The random number generator for fault plans. It is implemented here so that a seed gives the same plan in
+//! The random number generator for fault plans and seeded cases. It is implemented here so that a seed gives the same plan in
 //! every build.
 
 /// A SplitMix64 generator.
@@ -34,7 +34,7 @@ impl Random {
     }
 
     /// Picks one choice with a probability proportional to its weight.
-    pub(super) fn weighted<'a, T>(&mut self, choices: &'a [(T, u64)]) -> &'a T {
+    pub(crate) fn weighted<'a, T>(&mut self, choices: &'a [(T, u64)]) -> &'a T {
         let total = choices.iter().map(|(_, weight)| weight).sum();
         let mut left = self.between(0, total);
         for (choice, weight) in choices {
