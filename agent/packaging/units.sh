@@ -24,8 +24,10 @@ is_packaged() {
 
 # Whether a process of a unit runs the installed executable.
 runs_installed() {
-    for pid in $(grep -ls "/$1\$" /proc/[0-9]*/cgroup | cut -d / -f 3); do
-        [ "$(readlink "/proc/$pid/exe")" != "$program" ] || return 0
+    for process in /proc/[0-9]*; do
+        if grep -qs "/$1\$" "$process/cgroup" && [ "$(readlink "$process/exe")" = "$program" ]; then
+            return 0
+        fi
     done
     return 1
 }
