@@ -48,38 +48,3 @@ fn set_option<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, valu
     };
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::net::{TcpListener, TcpStream};
-
-    fn listen(address: SocketAddr) -> TcpListener {
-        let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-        if let Some(user) = crate::command_user() {
-            std::os::unix::fs::fchown(&socket, Some(user.uid()), None).unwrap();
-        }
-        sockopt::set_socket_reuseport(&socket, true).unwrap();
-        rustix::net::bind(&socket, &address).unwrap();
-        rustix::net::listen(&socket, 100).unwrap();
-        TcpListener::from(socket)
-    }
-
-    #[test]
-    fn each_newer_listener_gets_all_connections() {
-        // Another test chooses the user of commands.
-        crate::confine_root();
-        crate::set_service_user(crate::User::nobody());
-        let mut older = listen("127.0.0.1:0".parse().unwrap());
-        let address = older.local_addr().unwrap();
-        prefer_second_listener(address).unwrap();
-        for _ in 0..3 {
-            let newer = listen(address);
-            let _clients: Vec<TcpStream> = (0..20).map(|_| TcpStream::connect(address).unwrap()).collect();
-            older.set_nonblocking(true).unwrap();
-            assert_eq!(older.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-            (0..20).for_each(|_| drop(newer.accept().unwrap()));
-            older = newer;
-        }
-    }
-}

@@ -13,7 +13,10 @@ const GROUPS: &[Group] = &[
         heading: "Set up a cluster",
         commands: &["playground", "init", "join", "token", "adopt", "generate-config", "validate", "agent"],
     },
-    Group { heading: "Connect applications", commands: &["dsn", "setup-proxy", "proxy", "query"] },
+    Group {
+        heading: "Connect applications",
+        commands: &["dsn", "setup-proxy", "proxy", "reconnect-poolers", "query"],
+    },
     Group {
         heading: "Inspect the cluster",
         commands: &["list", "topology", "doctor", "history", "events", "explain", "procedure"],
