@@ -155,7 +155,7 @@ const STEPS: &[Step] = &[
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs"]),
 
-    step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test verdicts --test etcd --test guard --test proxy_sockets").aliases(&["unit-tests"]),
+    step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test verdicts --test etcd --test guard --test proxy_sockets --test shared_port").aliases(&["unit-tests"]),
     step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib -- model:: policy:: render::").aliases(&["tests"]),
     step("doc-tests",   Always, Foreground,  10, "cargo test --workspace --doc").aliases(&["tests"]),
     step("server",      Ci,     Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
