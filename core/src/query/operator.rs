@@ -15,9 +15,16 @@ pub(crate) fn needs_operator(state: &State) -> Option<NeedsOperator> {
         if state.local.is_manually_promoted() { Some(NeedsOperator::PromotedByHand) } else { None };
     let leader_missing =
         if state.maintenance.is_leader_missing() { Some(NeedsOperator::Deserted) } else { None };
-    // A stale view can have a new leader's epoch record without its lease record.
-    let rollback = if state.store.is_stale() { None } else { state.store.reported_rollback() };
+    let is_complete = !state.store.is_stale() && !has_missed_claim(state);
+    let rollback = if is_complete { state.store.reported_rollback() } else { None };
     state.role.halted().or(rollback).or(promoted).or(leader_missing)
+}
+
+/// Whether the view has a new leader's epoch record, but still the previous lease record. The report of a rollback names no leader.
+fn has_missed_claim(state: &State) -> bool {
+    let Some(lease) = state.store.lease_record() else { return false };
+    let Some((newest, record)) = state.store.view().epochs.last_key_value() else { return false };
+    *newest > lease.epoch && !record.holder.as_str().is_empty()
 }
 
 /// The reason for refusing a manual failover to this member, if there is one.

@@ -288,6 +288,15 @@ fn epoch_record_before_the_first_read_is_not_a_rollback() {
 }
 
 #[test]
+fn epoch_record_of_a_claim_that_the_watch_has_missed_is_not_a_rollback() {
+    let state = persistent_state("b", &[1, 2]);
+    let mut b = Host::started(config("b"), state, store_led_by_a(2), in_recovery(at(2, 200)));
+    b.settle();
+    b.write_watched([Record::Epoch(epoch_record(3, "c", None))]);
+    assert_eq!(b.node.needs_operator(), None);
+}
+
+#[test]
 fn later_heartbeat_overrides_recorded_rollback() {
     let mut store = rolled_back_store();
     write(&mut store, [Record::Heartbeat(Heartbeat::new(Epoch(2), Lsn(210), nonce_of(2)))]);

@@ -76,10 +76,18 @@ impl Execution {
         }
     }
 
-    /// A grant counts for at most the TTL of the lease, which is what an agent assumes after a restart.
+    /// A grant counts for at most the TTL of the lease, which is what an agent assumes after a restart. It adds nothing to a lease
+    /// that never expires, and the heartbeat that ends maintenance mode ends all grants. A leader that relies on it breaks
+    /// `grants-cover-deadline`.
     pub(crate) fn give_grant(&mut self, grant: &Grant) {
         let Some(to) = (0..MEMBERS).find(|m| self.model.holds[*m] == grant.epoch.0) else { return };
-        let longest = if to == self.model.holder { self.model.ttl } else { Time::MAX };
+        let longest = if to != self.model.holder {
+            Time::MAX
+        } else if self.model.ttl == self.true_time(FOREVER) {
+            0
+        } else {
+            self.model.ttl
+        };
         let (m, until) = (grant.member.into(), self.model.now + self.true_time(grant.duration).min(longest));
         self.step("grant", m, |model| model.grant(m, to, until));
     }

@@ -11,15 +11,17 @@ use crate::world::postgres::Process;
 use primacy_core::{Input, Position};
 
 impl Run {
-    /// Notes whether a primary that an operator has just started continues its timeline before the end that another host has.
+    /// Notes whether a primary that an operator has just started continues its timeline before the end that another host has, or
+    /// that it has published. The original WAL may then survive only in the archive or in a quarantined directory.
     pub(super) fn note_rewritten_wal(&mut self, host: HostId) {
         let machine = &self.world.hosts[usize::from(host)];
         let Some(timeline) = machine.postgres.data.as_ref().and_then(|data| data.timeline()) else { return };
         let from = Position { epoch: timeline.epoch, lsn: machine.postgres.began };
         let others = (0..).zip(&self.world.hosts).filter(|(other, _)| host != *other);
-        let mut ends =
-            others.filter_map(|(_, it)| it.postgres.data.as_ref()?.reaches(from.epoch, timeline.by));
-        if ends.any(|end| end > from.lsn) {
+        let held = others.filter_map(|(_, it)| it.postgres.data.as_ref()?.reaches(from.epoch, timeline.by));
+        let heartbeat = self.world.store.view.heartbeat.as_ref();
+        let published = heartbeat.filter(|it| it.epoch == from.epoch).map(|it| it.end);
+        if held.chain(published).any(|end| end > from.lsn) {
             self.reverted = Some(Reverted {
                 host,
                 data_dir: machine.saved.copy,
