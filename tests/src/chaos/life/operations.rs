@@ -119,7 +119,7 @@ impl Life<'_> {
             // It must be refused, or keep the rows.
             self.run(node, &words)?;
             self.await_service()?;
-            self.compare_with_reference()?;
+            self.compare_unlogged_table()?;
             self.give_up_unlogged_rows()?;
         }
         // A fault or another command can also move the primary.

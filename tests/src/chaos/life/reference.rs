@@ -149,14 +149,18 @@ impl Life<'_> {
         self.complete_statement(self.send(|_| "TRUNCATE shop.cache".to_owned(), 0)?)
     }
 
+    /// A concurrent statement may be in progress, because none changes this table.
+    pub(super) fn compare_unlogged_table(&self) -> Result<()> {
+        let query = "SELECT count(*), sum(id) FROM shop.cache";
+        let found = self.primary()?.sql(query)?;
+        let expected = self.cluster.client().sql_in(REFERENCE, &[query])?;
+        Oracle::Reference.judge(same_lines("unlogged table", &found, &expected))
+    }
+
     /// Compares the cluster with the reference, while no statement is in progress.
     pub(super) fn compare_with_reference(&self) -> Result<()> {
+        self.compare_unlogged_table()?;
         let client = self.cluster.client();
-        let primary = self.primary()?;
-        let cached = "SELECT count(*), sum(id) FROM shop.cache";
-        let compared =
-            same_lines("unlogged table", &primary.sql(cached)?, &client.sql_in(REFERENCE, &[cached])?);
-        Oracle::Reference.judge(compared)?;
         let dump = self.dump(&client, REFERENCE)?;
         for node in self.members() {
             let compared = retry("it has the state of the reference", PATIENCE, || {
