@@ -92,7 +92,7 @@ pub use server::config::sync_standbys::{PLACEHOLDER_STANDBY, SyncStandbys, requi
 pub use server::limits::is_hot_standby_limit;
 pub use server::observe::Observation;
 pub use server::old_sessions::OldSessions;
-pub use server::pooled::{OpenTransaction, PooledRoles, PoolerChanges};
+pub use server::pooled::{LaggingStandbys, OpenTransaction, PooledRoles, PoolerChanges};
 pub use server::software::{Examination, Findings, Scope, SoftwareReport};
 pub use server::status::{ServerStatus, Timestamp};
 pub use server::table_locks::TableLocks;

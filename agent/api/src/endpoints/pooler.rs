@@ -57,14 +57,14 @@ pub(crate) async fn get(
     let mut node = api.status.node_changed.subscribe();
     let mut request = poolers.request.subscribe();
     let mut roles = poolers.roles.subscribe();
-    let mut reconnect = poolers.reconnect.subscribe();
+    let mut renewal = poolers.renewal.subscribe();
     let mut answer = current_answer(&api, report.as_ref());
     while parameter("seen") == Some(answer.version.as_str()) && answer.roles.is_none() {
         tokio::select! {
             _ = node.changed() => {}
             _ = request.changed() => {}
             _ = roles.changed() => {}
-            _ = reconnect.changed() => {}
+            _ = renewal.changed() => {}
             () = sleep_until(end) => break,
         }
         answer = current_answer(&api, report.as_ref());
@@ -110,13 +110,14 @@ fn current_answer(api: &Api, report: Option<&PoolerReport>) -> PoolerAnswer {
     if let Some(node) = api.status.node() {
         answer.announcement = Announcement::of(&node, now(), drain);
     }
+    // The renewal is published first, so one that is read later is never older than the roles.
+    let roles = poolers.roles.borrow().clone();
+    answer.renewal = poolers.renewal.borrow().clone();
     let mut hasher = DefaultHasher::new();
-    answer.reconnect = *poolers.reconnect.borrow();
     let stalled = report.iter().flat_map(|report| report.stalled.iter().copied());
     answer.ended = stalled.filter(|pid| poolers.ended.borrow().contains(pid)).collect();
-    (answer.announcement, answer.reconnect).hash(&mut hasher);
+    (answer.announcement, &answer.renewal).hash(&mut hasher);
     answer.version = format!("{:016x}", hasher.finish());
-    let roles = poolers.roles.borrow().clone();
     answer.roles =
         roles.as_deref().filter(|roles| report.is_some_and(|it| it.roles != roles.digest)).cloned();
     answer

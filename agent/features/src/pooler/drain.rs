@@ -3,7 +3,7 @@
 //! A drain covers the instances of `primacy.pgbouncer` too. Only a report with a valid key can delay or postpone a shutdown.
 
 use super::instances::PgBouncers;
-use super::protocol::{KeyState, PoolerReport, Reconnection, Roles, SeenPooler};
+use super::protocol::{KeyState, PoolerReport, Reconnection, Renewal, Roles, SeenPooler};
 use futures_util::future::join_all;
 use primacy_core::Span;
 use primacy_core::policy::pooler::DrainRequest;
@@ -57,7 +57,9 @@ pub struct Poolers {
     /// The poolers' [stalled](Poolers::stalled) processes that the server does not have.
     pub ended: watch::Sender<BTreeSet<u32>>,
     /// The ID of the latest request for new server connections.
-    pub reconnect: watch::Sender<u64>,
+    pub(super) reconnect: watch::Sender<u64>,
+    /// That request as the poolers get it, once the standbys have been compared.
+    pub renewal: watch::Sender<Renewal>,
     accepted: watch::Sender<BTreeMap<u64, Entry>>,
     refused: watch::Sender<BTreeMap<u64, Entry>>,
 }

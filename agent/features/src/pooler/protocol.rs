@@ -5,7 +5,7 @@ use primacy_member::host::escape::printable;
 use primacy_member::host::secret;
 use primacy_postgres::PooledRoles;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 
@@ -44,7 +44,7 @@ pub struct PoolerReport {
     pub is_replaced: bool,
     /// The server processes whose results wait for a client to read them.
     pub stalled: Vec<u32>,
-    /// The last [`PoolerAnswer::reconnect`] that it has completed.
+    /// The last [`Renewal::reconnect`] that it has completed.
     pub reconnected: u64,
 }
 
@@ -100,8 +100,17 @@ pub struct PoolerAnswer {
     pub outdated: Vec<String>,
     /// The [stalled](PoolerReport::stalled) processes that the server does not have. Their clients are to be disconnected.
     pub ended: Vec<u32>,
+    pub renewal: Renewal,
+}
+
+/// What the poolers need to know, besides the roles, to replace their server connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Renewal {
     /// The ID of the latest `POST /reconnect`, which asks for new server connections; 0 if there has been none.
     pub reconnect: u64,
+    /// The standbys that lack a commit from before that request, or from before the last change of the roles.
+    pub lagging: BTreeSet<String>,
 }
 
 /// The response to `POST /reconnect`.

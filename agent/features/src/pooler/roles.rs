@@ -1,11 +1,11 @@
 //! Reads the roles for the poolers. PostgreSQL reports no change of a role, so it is polled while there is a pooler.
 
 use crate::pooler::drain::Poolers;
-use crate::pooler::protocol::Roles;
+use crate::pooler::protocol::{Renewal, Roles};
 use primacy_member::host::clock::now;
 use primacy_member::log::rate_limit::LogRateLimiter;
 use primacy_member::status::StatusHandle;
-use primacy_postgres::{Error, Instant, PoolerChanges, Postgres};
+use primacy_postgres::{Error, Instant, LaggingStandbys, PoolerChanges, Postgres};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 struct Reading {
     changes: PoolerChanges,
     configuration: i64,
+    /// The last request for new server connections.
+    reconnect: u64,
+    lagging: LaggingStandbys,
 }
 
 /// Keeps the roles and the ended processes in `poolers` current. Never ends.
@@ -59,6 +62,7 @@ pub async fn publish_roles(status: StatusHandle, poolers: Poolers, postgres: Pos
 fn withdraw(poolers: &Poolers) {
     poolers.roles.send_if_modified(|roles| roles.take().is_some());
     poolers.ended.send_replace(BTreeSet::new());
+    poolers.renewal.send_if_modified(|renewal| !std::mem::take(&mut renewal.lagging).is_empty());
 }
 
 async fn read(poolers: &Poolers, postgres: &Postgres, last: Option<Reading>) -> Result<Reading, Error> {
@@ -67,14 +71,29 @@ async fn read(poolers: &Poolers, postgres: &Postgres, last: Option<Reading>) -> 
     let ended =
         if stalled.is_empty() { stalled } else { postgres.ended_processes(&stalled, deadline).await? };
     poolers.ended.send_replace(ended);
+    let reconnect = *poolers.reconnect.borrow();
     let changes = postgres.pooler_changes(deadline).await?;
     // The files can have changes that the server has not loaded, so only a reload has them read.
     let configuration = match last {
-        Some(last) if last.changes == changes => return Ok(last),
+        Some(mut last) if last.changes == changes && last.reconnect == reconnect => {
+            if !last.lagging.names.is_empty() {
+                last.lagging = postgres.lagging_standbys(Some(&last.lagging.position), deadline).await?;
+                publish_renewal(poolers, &last);
+            }
+            return Ok(last);
+        }
         Some(last) if last.changes.configuration == changes.configuration => last.configuration,
         _ => postgres.login_configuration(deadline).await?,
     };
     let roles = postgres.pooled_roles(deadline).await?;
+    let lagging = postgres.lagging_standbys(None, deadline).await?;
+    let reading = Reading { changes, configuration, reconnect, lagging };
+    publish_renewal(poolers, &reading);
     poolers.roles.send_replace(Some(Arc::new(Roles::new(roles, configuration))));
-    Ok(Reading { changes, configuration })
+    Ok(reading)
+}
+
+fn publish_renewal(poolers: &Poolers, reading: &Reading) {
+    let new = Renewal { reconnect: reading.reconnect, lagging: reading.lagging.names.clone() };
+    poolers.renewal.send_if_modified(|known| std::mem::replace(known, new.clone()) != new);
 }

@@ -1,7 +1,6 @@
 //! The proxy inside an agent. It has its own threads, and none of its failures stops the agent.
 
-use super::handover::Sockets;
-use super::service::Service;
+use super::service::{Inherited, Service};
 use primacy_member::host::clock::now;
 use primacy_member::host::tasks::spawn_permanent;
 use primacy_member::log::rate_limit::LogRateLimiter;
@@ -42,7 +41,7 @@ async fn run(settings: &LiveSettings) {
     let failures = LogRateLimiter::default();
     while reloads.wait_for(is_wanted).await.is_ok() {
         let reserved_files = RESERVED_FILES + primacy_os::open_files::for_http_port();
-        match Service::start(settings, true, reserved_files, Sockets::new()).await {
+        match Service::start(settings, true, reserved_files, Inherited::default()).await {
             Ok(mut service) => {
                 let mut applied = settings.get().proxy.clone();
                 while reloads.changed().await.is_ok() && is_wanted(&settings.get()) {

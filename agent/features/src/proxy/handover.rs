@@ -5,7 +5,7 @@
 //! on, and exits with its child. The two can be different releases, so [`Inheritance`] may only gain optional fields.
 
 use crate::pooler::managed::Peer;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use primacy_guard::exec::{self, FileId};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -16,11 +16,16 @@ use std::net::TcpListener;
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitStatus;
+use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
 /// The environment variable with the [`Inheritance`], in JSON.
 const VARIABLE: &str = "PROXY_HANDOVER";
+
+/// The time in which a new process reads its configuration.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Listening sockets, by their address in the configuration.
 pub(super) type Sockets = BTreeMap<String, TcpListener>;
@@ -30,9 +35,10 @@ pub(super) type Sockets = BTreeMap<String, TcpListener>;
 struct Inheritance {
     /// The descriptors of the [`Sockets`].
     sockets: BTreeMap<String, RawFd>,
-    /// The descriptor to which the child writes a byte once it serves.
+    /// The descriptor to which the child writes a byte once it handles signals, and another once it serves.
     channel: RawFd,
     poolers: Vec<Peer>,
+    has_route: bool,
 }
 
 /// Whether another executable has been installed since this process started.
@@ -46,20 +52,22 @@ pub(super) struct Predecessor {
     pub sockets: Sockets,
     /// The PgBouncers of all earlier processes.
     pub poolers: Vec<Peer>,
+    /// It knew a server for its clients.
+    pub has_route: bool,
     channel: UnixStream,
 }
 
 impl Predecessor {
-    /// Takes over the inherited descriptors, if there are any. Call this once.
+    /// Takes over the inherited descriptors, if there are any. Call this once, after installing the signal handlers.
     pub(super) fn adopt() -> Result<Option<Predecessor>> {
         let Ok(text) = std::env::var(VARIABLE) else { return Ok(None) };
-        let Inheritance { sockets, channel, poolers } = serde_json::from_str(&text).context(VARIABLE)?;
+        let Inheritance { sockets, channel, poolers, has_route } =
+            serde_json::from_str(&text).context(VARIABLE)?;
         let sockets = sockets.into_iter().map(|(address, descriptor)| Ok((address, own(descriptor)?.into())));
-        Ok(Some(Predecessor {
-            sockets: sockets.collect::<Result<_>>()?,
-            poolers,
-            channel: own(channel)?.into(),
-        }))
+        let sockets = sockets.collect::<Result<_>>()?;
+        let mut channel = UnixStream::from(own(channel)?);
+        channel.write_all(&[0]).context(VARIABLE)?;
+        Ok(Some(Predecessor { sockets, poolers, has_route, channel }))
     }
 
     /// Tells it that this process serves.
@@ -83,12 +91,12 @@ pub(super) struct Successor {
 }
 
 impl Successor {
-    /// Starts the installed executable with this process's arguments.
-    pub(super) fn spawn(sockets: &Sockets, poolers: Vec<Peer>) -> Result<Successor> {
+    /// Starts the installed executable with this process's arguments, and waits until a signal would not kill it.
+    pub(super) async fn spawn(sockets: &Sockets, poolers: Vec<Peer>, has_route: bool) -> Result<Successor> {
         let (channel, other_end) = UnixStream::pair()?;
         channel.set_nonblocking(true)?;
         let sockets = sockets.iter().map(|(address, socket)| (address.clone(), socket.as_raw_fd())).collect();
-        let inheritance = Inheritance { sockets, channel: other_end.as_raw_fd(), poolers };
+        let inheritance = Inheritance { sockets, channel: other_end.as_raw_fd(), poolers, has_route };
         let program = exec::program()?;
         let mut command = Command::from(primacy_os::system_command(&program));
         command.args(std::env::args_os().skip(1));
@@ -104,13 +112,24 @@ impl Successor {
         };
         // SAFETY: between fork and exec, the closure only makes system calls and does not allocate.
         unsafe { command.pre_exec(prepare) };
-        let child = command.spawn().with_context(|| format!("could not run {}", program.display()))?;
-        Ok(Successor { child, channel: tokio::net::UnixStream::from_std(channel)? })
+        let mut child = command.spawn().with_context(|| format!("could not run {}", program.display()))?;
+        drop(other_end);
+        let mut channel = tokio::net::UnixStream::from_std(channel)?;
+        if timeout(START_TIMEOUT, channel.read_u8()).await.is_err() {
+            child.kill().await?;
+            bail!("{} has not started within {} s", program.display(), START_TIMEOUT.as_secs());
+        }
+        Ok(Successor { child, channel })
     }
 
     /// Waits until it serves, or has exited instead. This method may be cancelled.
     pub(super) async fn serves(&mut self) -> bool {
-        self.channel.read_u8().await.is_ok()
+        let serves = self.channel.read_u8().await.is_ok();
+        if !serves {
+            // It closes the channel before it prints its error.
+            let _ = self.child.wait().await;
+        }
+        serves
     }
 
     pub(super) fn signal(&self, signal: Signal) {

@@ -1,11 +1,11 @@
 //! The ports and the poolers of `primacy proxy`.
 
 use super::handover::{self, Predecessor, Successor};
-use super::service::Service;
+use super::service::{Inherited, Service};
 use crate::pooler::managed::{Placement, Pooler, check_pooler};
 use crate::routing::discovery::Port;
 use crate::routing::sockets::bind;
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::{join_all, try_join_all};
 use primacy_member::log;
 use primacy_member::settings::live::LiveSettings;
@@ -36,6 +36,7 @@ impl Running {
     ) -> Result<Running> {
         let mut sockets = handover::Sockets::new();
         let mut peers = Vec::new();
+        let needs_route = predecessor.as_ref().is_some_and(|it| it.has_route);
         if let Some(predecessor) = predecessor {
             check_successor(&configuration, predecessor).await?;
             sockets = std::mem::take(&mut predecessor.sockets);
@@ -43,7 +44,8 @@ impl Running {
         }
         let Configuration { settings, pooler } = configuration;
         let settings = LiveSettings::new(settings);
-        let service = Service::start(&settings, use_store, RESERVED_FILES, sockets).await?;
+        let service =
+            Service::start(&settings, use_store, RESERVED_FILES, Inherited { sockets, needs_route }).await?;
         let mut poolers = Vec::new();
         let mut healths = Vec::new();
         if let Some(pooler) = pooler {
@@ -111,8 +113,13 @@ impl Running {
         self.poolers.is_empty() || self.poolers.iter().any(|pooler| pooler.is_outdated(new))
     }
 
-    pub(super) fn spawn_successor(&self) -> Result<Successor> {
-        Successor::spawn(&self.service.sockets, self.poolers.iter().flat_map(Pooler::peers).collect())
+    pub(super) fn reconnect_poolers(&self) {
+        self.poolers.iter().for_each(Pooler::reconnect);
+    }
+
+    pub(super) async fn spawn_successor(&self) -> Result<Successor> {
+        let peers = self.poolers.iter().flat_map(Pooler::peers).collect();
+        Successor::spawn(&self.service.sockets, peers, self.service.has_route()).await
     }
 
     /// Accepts no more clients, and returns when the last one has disconnected.
@@ -131,6 +138,15 @@ impl Running {
 
 /// A process whose pooler cannot start must exit before it accepts a client, so that its predecessor continues.
 async fn check_successor(configuration: &Configuration, predecessor: &Predecessor) -> Result<()> {
+    let ports = &configuration.settings.proxy.ports;
+    for peer in &predecessor.poolers {
+        ensure!(
+            ports.addresses().any(|(_, address)| address.to_string() == peer.server),
+            "the PgBouncer on {} connects to {}, so only a restart can change that address",
+            peer.listen,
+            peer.server
+        );
+    }
     let Some(pooler) = &configuration.pooler else { return Ok(()) };
     refuse(check_pooler(&configuration.settings, pooler).await)?;
     for (key, address) in pooler.addresses() {

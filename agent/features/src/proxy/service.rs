@@ -6,7 +6,7 @@ use super::self_check;
 use crate::routing::discovery::{self, Destinations, Port, Server, Servers};
 use crate::routing::proxies::{Condition, ProxyReport};
 use crate::routing::sockets::{bind, check_source};
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use primacy_forwarder::{Limits, Listener, Proxy, Route};
 use primacy_member::http::server;
 use primacy_member::settings::ProxyPorts;
@@ -16,6 +16,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The time in which a process that replaces another must find a server.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a service gets from the process that it replaces.
+#[derive(Default)]
+pub(super) struct Inherited {
+    /// It uses those that have its addresses.
+    pub sockets: Sockets,
+    /// That process can serve the clients, so this one accepts none until it can too.
+    pub needs_route: bool,
+}
 
 /// A proxy that accepts connections. Dropping it cuts all sessions.
 pub(super) struct Service {
@@ -31,13 +44,12 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Starts a proxy whose clients leave `reserved_files` file descriptors to the rest of the process. It uses the `inherited`
-    /// sockets that have its addresses.
+    /// Starts a proxy whose clients leave `reserved_files` file descriptors to the rest of the process.
     pub(super) async fn start(
         settings: &LiveSettings,
         use_store: bool,
         reserved_files: usize,
-        mut inherited: Sockets,
+        mut inherited: Inherited,
     ) -> anyhow::Result<Service> {
         let ports = settings.get().proxy.ports.clone();
         check_source(&ports)?;
@@ -47,7 +59,7 @@ impl Service {
         let mut http = None;
         let mut sockets = Sockets::new();
         for (key, address) in ports.addresses() {
-            let socket = match inherited.remove(&address.to_string()) {
+            let socket = match inherited.sockets.remove(&address.to_string()) {
                 Some(socket) => socket,
                 None => bind(key, address).await?,
             };
@@ -62,8 +74,6 @@ impl Service {
                 None => http = Some(socket),
             }
         }
-        let proxy =
-            Proxy::start(listeners, limits(&ports, reserved_files)).context("could not start the proxy")?;
         let report = watch::Sender::new(ProxyReport {
             name: ports.name(),
             condition: Condition::Unknown,
@@ -71,11 +81,21 @@ impl Service {
             is_public: ports.is_public(),
             source: ports.limits.source_address,
         });
+        let mut destinations = discovery::start(settings.clone(), use_store, report.subscribe());
+        if inherited.needs_route {
+            let found = timeout(ROUTE_TIMEOUT, destinations.wait_for(has_route)).await.is_ok();
+            ensure!(
+                found,
+                "found no server with the new settings; check scope, proxy.members and ctl.cacert"
+            );
+        }
+        let proxy =
+            Proxy::start(listeners, limits(&ports, reserved_files)).context("could not start the proxy")?;
         let monitor = Arc::new(Monitor {
             scope: settings.get().scope.clone(),
             proxy,
             ports: kinds,
-            destinations: discovery::start(settings.clone(), use_store, report.subscribe()),
+            destinations,
             is_draining: AtomicBool::new(false),
             poolers: OnceLock::new(),
         });
@@ -93,6 +113,10 @@ impl Service {
         let checker = tokio::spawn(self_check::run(Arc::clone(&monitor), report.clone())).abort_handle();
         let publisher = tokio::spawn(publish(Arc::clone(&monitor))).abort_handle();
         Ok(Service { ports, sockets, reserved_files, monitor, http, report, tasks: [publisher, checker] })
+    }
+
+    pub(super) fn has_route(&self) -> bool {
+        has_route(&self.monitor.destinations.borrow())
     }
 
     /// Applies new limits.
@@ -120,11 +144,11 @@ impl Service {
         self.monitor.proxy.drain(Duration::MAX).await;
     }
 
-    /// Closes the ports, and waits up to `timeout` for the sessions to end. Sessions on a deposed primary are still cut.
-    pub(super) async fn drain(&mut self, timeout: Duration) {
+    /// Closes the ports, and waits up to `limit` for the sessions to end. Sessions on a deposed primary are still cut.
+    pub(super) async fn drain(&mut self, limit: Duration) {
         self.sockets.clear();
         self.monitor.is_draining.store(true, Ordering::Relaxed);
-        let cut = self.monitor.proxy.drain(timeout).await;
+        let cut = self.monitor.proxy.drain(limit).await;
         if cut > 0 {
             tracing::warn!("proxy: cut {cut} sessions that outlasted proxy.drain_timeout");
         }
@@ -138,6 +162,10 @@ impl Drop for Service {
     fn drop(&mut self) {
         self.tasks.iter().for_each(tokio::task::AbortHandle::abort);
     }
+}
+
+fn has_route(destinations: &Destinations) -> bool {
+    Port::ALL.iter().any(|port| !port.servers(destinations).open.is_empty())
 }
 
 fn limits(ports: &ProxyPorts, reserved_files: usize) -> Limits {

@@ -22,8 +22,8 @@ pub async fn run(
     use_store: bool,
     read: impl Fn() -> Result<Configuration, String>,
 ) -> Result<()> {
-    let mut predecessor = Predecessor::adopt()?;
     let mut signals = Signals::install().context("could not install a signal handler")?;
+    let mut predecessor = Predecessor::adopt()?;
     log::init(&configuration.settings.log, &"proxy".into()).context("could not start logging")?;
     let running = Running::start(configuration, use_store, predecessor.as_mut()).await?;
     systemd::notify_ready();
@@ -40,6 +40,8 @@ async fn serve(
 ) -> Result<()> {
     // A successor that does not serve yet.
     let mut starting = None::<Successor>;
+    // The last signal that it has got. If it fails, that signal may have announced the correction.
+    let mut deferred = None;
     loop {
         let signal = tokio::select! {
             signal = signals.next() => signal,
@@ -50,10 +52,14 @@ async fn serve(
             }
             Some(serves) = OptionFuture::from(starting.as_mut().map(Successor::serves)) => {
                 match starting.take() {
-                    Some(successor) if serves => return retire(running, successor, signals).await,
+                    Some(successor) if serves => {
+                        predecessor.into_iter().for_each(Predecessor::release);
+                        return retire(running, successor, signals).await;
+                    }
                     _ => tracing::error!("the new process has failed, so this one continues; correct the error above, and reload"),
                 }
-                continue;
+                let Some(signal) = deferred.take() else { continue };
+                signal
             }
         };
         if signal == Signal::TERM {
@@ -61,12 +67,15 @@ async fn serve(
         }
         if let Some(successor) = &starting {
             successor.signal(signal);
+            deferred = Some(signal);
             continue;
         }
         let is_outdated = reload(&running, &read);
         if is_outdated || signal == Signal::USR2 || handover::is_program_outdated() {
             tracing::info!("starting a new process, which takes over the ports");
-            starting = running.spawn_successor().inspect_err(|error| tracing::error!("{error:#}")).ok();
+            starting = running.spawn_successor().await.inspect_err(|error| tracing::error!("{error:#}")).ok();
+        } else {
+            running.reconnect_poolers();
         }
     }
 }

@@ -47,6 +47,15 @@ pub struct PoolerChanges {
     pub configuration: String,
 }
 
+/// The standbys that have not replayed the WAL up to a position.
+#[derive(Clone, Debug, Deserialize)]
+pub struct LaggingStandbys {
+    /// The position, as PostgreSQL writes it.
+    pub position: String,
+    /// Their `application_name`.
+    pub names: BTreeSet<String>,
+}
+
 /// Each change of a row gives it a new `xmin`.
 const CHANGES: &str = "SELECT json_build_object(
     'configuration', concat(pg_postmaster_start_time(), pg_conf_load_time()),
@@ -77,7 +86,8 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer.
     pub async fn pooled_roles(&self, deadline: Instant) -> Result<PooledRoles, Error> {
-        // The set operations and the grouping take linear time, whatever statistics the catalogs have.
+        // The set operations and the grouping take linear time, whatever statistics the catalogs have. Memberships decide about
+        // the setting `role`, and about the rules for groups in `pg_hba.conf`.
         let query = format!(
             "WITH RECURSIVE privileged AS (
                SELECT oid FROM pg_catalog.pg_authid WHERE rolsuper OR rolreplication
@@ -92,11 +102,15 @@ impl Postgres {
                SELECT oid, grantee FROM pg_catalog.pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba)))
                 WHERE privilege_type = 'CONNECT'
                UNION SELECT database, member FROM pg_catalog.pg_auth_members JOIN admitted ON roleid = role
+             ), memberships(role, granted, version) AS (
+               SELECT member, roleid, xmin::text FROM pg_catalog.pg_auth_members
+               UNION SELECT role, roleid, next.xmin::text FROM pg_catalog.pg_auth_members AS next JOIN memberships ON member = granted
              ), facts(database, role, fact) AS (
                SELECT setdatabase, setrole, setconfig::text FROM pg_catalog.pg_db_role_setting
                UNION ALL SELECT oid, 0, row(oid, datallowconn, datconnlimit)::text FROM pg_catalog.pg_database
                UNION ALL SELECT 0, oid, row(oid, rolinherit, rolconnlimit)::text FROM pg_catalog.pg_authid
                UNION ALL SELECT database, role, 'CONNECT' FROM admitted
+               UNION ALL SELECT 0, role, row(granted, version)::text FROM memberships
              ), hashes AS (
                SELECT database, role, hashtextextended(string_agg(fact, ' ' ORDER BY fact), 0) AS hash FROM facts GROUP BY 1, 2
              ), databases AS (
@@ -127,12 +141,31 @@ impl Postgres {
             "SELECT hashtextextended(concat_ws(' ', current_setting('server_version'),
                (SELECT string_agg(row(lower(name), setting)::text, ' ' ORDER BY lower(name)) FROM pg_catalog.pg_file_settings
                  WHERE applied AND lower(name) = ANY ('{{{LOGIN_PARAMETERS}}}')),
-               (SELECT string_agg(row(type, database, user_name, address, netmask, auth_method)::text, ' ')
+               (SELECT string_agg(row(type, database, user_name, address, netmask, auth_method, options)::text, ' ')
                   FROM pg_catalog.pg_hba_file_rules
                  WHERE type <> 'local' AND database <> '{{replication}}' AND NOT user_name <@ ARRAY[{}, current_user::text])), 0)",
             literal(&self.setup().rewind.name)
         );
         self.read_json("read the settings for a pooler", &query, deadline).await
+    }
+
+    /// The connected standbys that are behind `position`, or by default behind this server.
+    ///
+    /// # Errors
+    /// If the server does not answer.
+    pub async fn lagging_standbys(
+        &self,
+        position: Option<&str>,
+        deadline: Instant,
+    ) -> Result<LaggingStandbys, Error> {
+        let own = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END";
+        let query = format!(
+            "SELECT json_build_object('position', goal, 'names', ARRAY(
+               SELECT application_name FROM pg_catalog.pg_stat_replication WHERE replay_lsn < goal))
+               FROM CAST({} AS pg_lsn) AS goal",
+            position.map_or(own.to_owned(), literal)
+        );
+        self.read_json("compare the standbys' replay for a pooler", &query, deadline).await
     }
 
     /// The server processes among `pids` that do not exist.

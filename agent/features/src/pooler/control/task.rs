@@ -232,7 +232,11 @@ impl<'a> Task<'a> {
             return Ok(());
         }
         let lists = console.show("LISTS").await?;
-        if !lists.iter().any(|row| row.text("list") == "login_clients" && row.number("items") > 0) {
+        let has_logins =
+            lists.iter().any(|row| row.text("list") == "login_clients" && row.number("items") > 0);
+        // A login that waits for its pool's first server connection is counted only here.
+        let has_waiting = console.show("POOLS").await?.iter().any(|pool| pool.number("cl_waiting") > 0);
+        if !has_logins && !has_waiting {
             own.has_closed_port.send_replace(true);
             console.run(&["SHUTDOWN WAIT_FOR_CLIENTS".to_owned()]).await?;
         }

@@ -44,12 +44,16 @@ const DEFAULTS: [(&str, &str); 11] = [
 /// PgBouncer has prepared for its clients, so each transaction would prepare them again.
 ///
 /// PgBouncer ignores an error of this query, so an error ends the session. It sends the query from a buffer of 512 bytes.
-const RESET: &str = "SET LOCAL exit_on_error=on; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; \
-    SET LOCAL exit_on_error=on; CLOSE ALL; UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; SELECT pg_catalog.pg_advisory_unlock_all()";
+///
+/// Before version 18, PostgreSQL does not report that it has reset `search_path`. PgBouncer would take the value from a client's
+/// connection string for still being set, so such a session ends too.
+const RESET: &str = "SET LOCAL exit_on_error=on;RESET SESSION AUTHORIZATION;RESET ROLE;CLOSE ALL;UNLISTEN *;\
+    DISCARD TEMP;DISCARD SEQUENCES;DO $$DECLARE n text:=pg_catalog.current_setting('search_path');BEGIN RESET ALL;\
+    SET LOCAL exit_on_error=on;IF n<>current_setting('search_path')AND current_setting('server_version_num')::int<18e4 THEN \
+    RAISE'search_path was set';END IF;PERFORM pg_advisory_unlock_all()";
 
 /// Removes the statements of SQL's `PREPARE`, and keeps those of the protocol.
-const DEALLOCATE_SQL: &str = "DO $$DECLARE n text; BEGIN FOR n IN SELECT name FROM pg_catalog.pg_prepared_statements WHERE from_sql \
-    LOOP EXECUTE pg_catalog.format('DEALLOCATE %I', n); END LOOP; END$$";
+const DEALLOCATE_SQL: &str = "FOR n IN SELECT name FROM pg_prepared_statements WHERE from_sql LOOP EXECUTE format('DEALLOCATE %I',n);END LOOP";
 
 /// Reads the first key in `path`.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<String> {
@@ -177,7 +181,7 @@ primacy_pause = port=1
         values.extend(pooler.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
         let tracks_statements = values.get("max_prepared_statements").is_some_and(|count| count != "0");
         let deallocate = if tracks_statements { DEALLOCATE_SQL } else { "DEALLOCATE ALL" };
-        values.entry("server_reset_query").or_insert(format!("{RESET}; {deallocate}"));
+        values.entry("server_reset_query").or_insert(reset_query(deallocate));
         values.extend([
             ("admin_users", self.admin.username.clone()),
             ("auth_file", ROLES_FILE.to_owned()),
@@ -206,6 +210,10 @@ primacy_pause = port=1
     }
 }
 
+fn reset_query(deallocate: &str) -> String {
+    format!("{RESET};{deallocate};END$$")
+}
+
 /// A path as a value in a connection string.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.to_string_lossy().replace('\'', "''"))
@@ -222,5 +230,16 @@ fn sslmode(proxy: &Settings) -> &'static str {
         ServerVerification::Names => "verify-full",
         ServerVerification::Authority => "verify-ca",
         ServerVerification::Nothing => "require",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reset_query_fits_into_pgbouncers_buffer() {
+        let header_and_terminator = 6;
+        assert!(reset_query(DEALLOCATE_SQL).len() + header_and_terminator <= 512);
     }
 }

@@ -3,7 +3,7 @@
 use super::child::try_settings;
 use super::ini_files::{self, Contents, Generator, RolesFile};
 use super::outdated::Outdated;
-use super::standbys::ReadServers;
+use super::standbys::{REPLAY_TIME, ReadServers};
 use super::state::State;
 use super::{pool_metrics, quiet, stalled};
 use crate::pooler::control::{Console, Program, Row, Task, identifier, open_socket};
@@ -28,9 +28,6 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The least time between two rounds that failed logins cause.
 const FAILURE_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The time that the standbys get to replay a change of the roles.
-const REPLAY_TIME: Duration = Duration::from_millis(500);
 
 /// The files that other programs write.
 pub(super) struct Inputs {
@@ -78,6 +75,7 @@ pub(super) struct Keeper<'a> {
     reconnect: u64,
     /// When it arrived.
     requested_at: Instant,
+    local_renewals: watch::Receiver<()>,
     read_servers: ReadServers,
     login_failures: watch::Receiver<Option<LoginFailure>>,
 }
@@ -107,7 +105,8 @@ impl<'a> Keeper<'a> {
             roles,
             inputs,
             rejection: None,
-            reconnect: *state.reconnect.borrow(),
+            reconnect: state.renewal.borrow().reconnect,
+            local_renewals: state.local_renewal.subscribe(),
             requested_at: Instant::now(),
             read_servers: ReadServers::default(),
             login_failures: state.control.login_failure.subscribe(),
@@ -152,7 +151,7 @@ impl<'a> Keeper<'a> {
         limited(console.run(&[quiet::allow_logins(ini_files::pool_size(&self.settings))])).await?;
         let mut roles = state.roles.subscribe();
         let mut settings = state.settings.subscribe();
-        let mut reconnect = state.reconnect.subscribe();
+        let mut renewal = state.renewal.subscribe();
         let mut is_requested = *settings.borrow() != self.settings;
         let mut destinations = state.destinations.clone();
         loop {
@@ -162,12 +161,14 @@ impl<'a> Keeper<'a> {
             let poll = end + POLL_INTERVAL;
             let due = self.outdated.next().filter(|_| self.has_route());
             let mut failures = self.login_failures.clone();
+            let mut local_renewals = self.local_renewals.clone();
             is_requested = tokio::select! {
                 () = sleep_until(due.map_or(poll, |due| due.min(poll))) => false,
                 _ = async { tokio::join!(failures.changed(), sleep_until(end + FAILURE_INTERVAL)) } => false,
                 Ok(_) = destinations.wait_for(|now| now.read_only.open != open), if self.serves_reads() => false,
                 _ = roles.changed() => false,
-                _ = reconnect.changed() => false,
+                _ = renewal.changed() => false,
+                _ = local_renewals.changed() => false,
                 _ = settings.changed() => true,
             };
         }
@@ -176,7 +177,7 @@ impl<'a> Keeper<'a> {
     /// `is_requested` is set after a reload of the proxy.
     async fn round(&mut self, console: &mut Console, is_requested: bool) -> Result<()> {
         self.refresh_files(console, is_requested).await?;
-        let pools = self.refresh_connections(console, is_requested).await?;
+        let pools = self.refresh_connections(console).await?;
         self.publish(console, &pools).await
     }
 
@@ -199,9 +200,10 @@ impl<'a> Keeper<'a> {
     }
 
     /// Replaces the outdated server connections. Returns the pools as they were before that.
-    async fn refresh_connections(&mut self, console: &mut Console, is_requested: bool) -> Result<Vec<Row>> {
+    async fn refresh_connections(&mut self, console: &mut Console) -> Result<Vec<Row>> {
         let state = self.state;
-        let reconnect = *state.reconnect.borrow();
+        let renewal = state.renewal.borrow().clone();
+        let is_requested = self.local_renewals.borrow_and_update().has_changed();
         let has_failed = self.login_failures.has_changed()?
             && *self.login_failures.borrow_and_update() == Some(LoginFailure::Other);
         let pools = console.show("POOLS").await?;
@@ -210,16 +212,20 @@ impl<'a> Keeper<'a> {
             self.outdated.forget_times();
         }
         let now = Instant::now();
-        let is_asked = reconnect != self.reconnect;
-        if is_asked {
-            self.reconnect = reconnect;
+        let has_caught_up = self.serves_reads() && self.read_servers.note_lagging(&renewal.lagging, now);
+        if has_caught_up {
             self.requested_at = now;
         }
-        if is_asked || is_requested || has_moved {
+        if is_requested || has_moved || has_caught_up {
             self.outdated.mark_all(&pools, now);
         }
-        let delay = if self.serves_reads() { REPLAY_TIME } else { Duration::ZERO };
-        self.outdated.note_roles(&self.roles, &pools, now + delay);
+        let replayed_at = if self.serves_reads() { now + REPLAY_TIME } else { now };
+        if renewal.reconnect != self.reconnect {
+            self.reconnect = renewal.reconnect;
+            self.requested_at = now;
+            self.outdated.mark_all(&pools, replayed_at);
+        }
+        self.outdated.note_roles(&self.roles, &pools, replayed_at);
         if state.own.has_paused.send_replace(false) {
             self.outdated.note_pause();
         }
@@ -307,7 +313,7 @@ impl<'a> Keeper<'a> {
             health.is_paused = reports.instances.values().any(|report| report.is_paused);
             health.pools = pools;
             health.stalled = stalled;
-            if !self.outdated.has_marks_from(self.requested_at) {
+            if !self.outdated.has_marks_from(self.requested_at) && !self.read_servers.are_lagging() {
                 health.reconnected = self.reconnect;
             }
         });

@@ -133,15 +133,15 @@ fn is_starting(state: &State) -> bool {
 
 fn apply(state: &State, answer: PoolerAnswer) {
     state.health.send_modify(|health| health.is_ignored = false);
+    let mut renewal = answer.renewal;
+    if renewal.reconnect == 0 {
+        renewal.reconnect = state.renewal.borrow().reconnect;
+    }
+    state.renewal.send_if_modified(|known| std::mem::replace(known, renewal.clone()) != renewal);
     if let Some(roles) = answer.roles {
         state.roles.send_replace(Some(Arc::new(roles)));
     }
     state.ended.send_replace(answer.ended);
-    if answer.reconnect != 0 {
-        state
-            .reconnect
-            .send_if_modified(|known| std::mem::replace(known, answer.reconnect) != answer.reconnect);
-    }
     state.announcement.send_replace(Some(answer.announcement));
     update_leader(state);
     let poolers = &state.control.poolers;

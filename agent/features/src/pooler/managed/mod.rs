@@ -98,12 +98,17 @@ impl Pooler {
         self.state.health.subscribe()
     }
 
-    /// Applies `settings` and `key_file`. PgBouncer also reads its certificates again, and replaces its server connections.
+    /// Applies `settings` and `key_file`. PgBouncer also reads its certificates again.
     pub(crate) fn reload(&self, new: &PoolerSettings) {
         self.state.settings.send_modify(|applied| {
             applied.settings.clone_from(&new.settings);
             applied.key_file.clone_from(&new.key_file);
         });
+    }
+
+    /// Has PgBouncer replace its server connections.
+    pub(crate) fn reconnect(&self) {
+        self.state.local_renewal.send_replace(());
     }
 
     /// Whether only a new process of the proxy can have these settings, or the PgBouncer that is now installed.

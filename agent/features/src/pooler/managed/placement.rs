@@ -13,6 +13,8 @@ pub(crate) struct Peer {
     pub id: u16,
     /// Its address for clients.
     pub listen: String,
+    /// The address of the proxy's port that it is in front of.
+    pub server: String,
     pub socket_dir: PathBuf,
 }
 
@@ -45,6 +47,11 @@ impl Placement {
 
     /// This PgBouncer, as a later one knows it.
     pub(super) fn peer(&self, directory: &Directory) -> Peer {
-        Peer { id: self.peer_id(), listen: self.listen.to_string(), socket_dir: directory.socket_dir() }
+        Peer {
+            id: self.peer_id(),
+            listen: self.listen.to_string(),
+            server: self.server.to_string(),
+            socket_dir: directory.socket_dir(),
+        }
     }
 }

@@ -1,6 +1,13 @@
-//! Notices when the server connections of the pooler for reads lead to a member that should no longer have them.
+//! Notices when the server connections of the pooler for reads lead to a member that should no longer have them, or that was
+//! late in replaying a change.
 
 use crate::routing::discovery::{Destinations, Server};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time that the standbys get to replay a change, before the connections are replaced for it.
+pub(super) const REPLAY_TIME: Duration = Duration::from_millis(500);
 
 /// The members to which the read-only port has last led.
 #[derive(Default)]
@@ -8,6 +15,7 @@ pub(super) struct ReadServers {
     servers: Vec<Server>,
     /// The port led to the primary.
     is_fallback: bool,
+    lagging_since: Option<Instant>,
 }
 
 impl ReadServers {
@@ -23,6 +31,19 @@ impl ReadServers {
         self.is_fallback = open.iter().all(leads);
         let before = std::mem::replace(&mut self.servers, open.clone());
         before.iter().any(|server| !open.contains(server))
+    }
+
+    /// Takes the standbys that lack a change. Returns whether the servers have just replayed it, but later than [`REPLAY_TIME`].
+    pub(super) fn note_lagging(&mut self, lagging: &BTreeSet<String>, now: Instant) -> bool {
+        if self.servers.iter().any(|server| lagging.contains(server.name.as_str())) {
+            self.lagging_since.get_or_insert(now);
+            return false;
+        }
+        self.lagging_since.take().is_some_and(|since| now >= since + REPLAY_TIME)
+    }
+
+    pub(super) fn are_lagging(&self) -> bool {
+        self.lagging_since.is_some()
     }
 }
 

@@ -4,7 +4,7 @@ use super::directory::Directory;
 use super::placement::Placement;
 use crate::pooler::control::{Own, Program, Shared};
 use crate::pooler::drain::Poolers;
-use crate::pooler::protocol::{Pool, Roles};
+use crate::pooler::protocol::{Pool, Renewal, Roles};
 use crate::routing::discovery::Destinations;
 use primacy_core::policy::pooler::Announcement;
 use primacy_member::host::secret;
@@ -55,7 +55,9 @@ pub(super) struct State {
     /// The leader's latest roles.
     pub roles: watch::Sender<Option<Arc<Roles>>>,
     /// The leader's latest request for new server connections.
-    pub reconnect: watch::Sender<u64>,
+    pub renewal: watch::Sender<Renewal>,
+    /// Such a request on this host.
+    pub local_renewal: watch::Sender<()>,
     /// The [stalled](Health::stalled) processes that the leader does not have.
     pub ended: watch::Sender<Vec<u32>>,
     pub health: watch::Sender<Health>,
@@ -88,7 +90,8 @@ impl State {
             control,
             own,
             program: watch::Sender::default(),
-            reconnect: watch::Sender::default(),
+            renewal: watch::Sender::default(),
+            local_renewal: watch::Sender::default(),
             ended: watch::Sender::default(),
             key: watch::Sender::default(),
             announcement: watch::Sender::default(),

@@ -12,7 +12,7 @@ use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 const TENANT: &str = "user=tenant dbname=shop";
 
 /// A change, a query of a new client, and a part of its result or error.
-const CHANGES: [(&str, &str, &str); 8] = [
+const CHANGES: [(&str, &str, &str); 10] = [
     ("ALTER ROLE tenant SET TimeZone = 'Asia/Tokyo'", "SHOW TimeZone", "Asia/Tokyo"),
     ("ALTER DATABASE shop SET work_mem = '9MB'", "SHOW work_mem", "9MB"),
     (
@@ -29,6 +29,8 @@ const CHANGES: [(&str, &str, &str); 8] = [
     ),
     ("REVOKE staff FROM tenant", "SELECT 'admitted'", "permission denied"),
     ("GRANT staff TO tenant", "SELECT 'admitted'", "admitted"),
+    ("CREATE ROLE owner ROLE staff; ALTER ROLE tenant SET role = owner", "SELECT 'is ' || user", "is owner"),
+    ("REVOKE owner FROM staff", "SELECT 'is ' || user", "is tenant"),
 ];
 
 pub(super) fn reach_new_clients(cluster: &Cluster) -> Result<()> {

@@ -28,13 +28,14 @@ pub(super) fn refuses_no_client(cluster: &Cluster) -> Result<()> {
     let long = host.spawn_sql("", &["SELECT pg_sleep(600)"])?;
     first.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1")?;
 
+    println!("  the file gets a wrong scope, and then another address behind the pooler");
+    refuse_edit(&host, "s/^scope: .*/scope: other/", "found no server with the new settings")?;
+    refuse_edit(&host, "s/:5000/:6000/", "only a restart can change that address")?;
+
     println!("  a PgBouncer that is too old is installed");
     install_pgbouncer(&host, "echo PgBouncer 1.18.0")?;
     host.proxy.signal("HUP")?;
-    wait_until("the old process continues", TIMEOUT, || {
-        Ok(host.proxy.job.text().contains("this one continues"))
-    })?;
-    ensure!(host.proxy.job.text().contains("the pooler needs 1.26.1 or later"));
+    wait_for_refusal(&host, "the pooler needs 1.26.1 or later")?;
 
     println!("  a current one is installed, and a setting that needs a new process changes");
     install_pgbouncer(&host, &current)?;
@@ -75,6 +76,21 @@ pub(super) fn refuses_no_client(cluster: &Cluster) -> Result<()> {
     host.restart_with("")?;
     ensure!(host.shell.sh("ls -d primacy-pooler-* | wc -l")? == "1", "a process has left its files");
     Ok(())
+}
+
+/// Reloads the proxy with a file that the `sed` command has changed, and restores that file.
+fn refuse_edit(host: &PoolerHost, command: &str, reason: &str) -> Result<()> {
+    host.shell.sh(&format!("sed -i.before '{command}' pooler/proxy.yml"))?;
+    host.proxy.signal("HUP")?;
+    wait_for_refusal(host, reason)?;
+    host.shell.sh("mv pooler/proxy.yml.before pooler/proxy.yml").map(drop)
+}
+
+fn wait_for_refusal(host: &PoolerHost, reason: &str) -> Result<()> {
+    wait_until(&format!("the old process continues after {reason:?}"), TIMEOUT, || {
+        let log = host.proxy.job.text();
+        Ok(log.split_once(reason).is_some_and(|(_, later)| later.contains("this one continues")))
+    })
 }
 
 /// Replaces the file, as a package does.

@@ -1,5 +1,8 @@
 //! The pooled port for reads.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 
 use super::{check_writer, start, switch_over};
@@ -20,6 +23,13 @@ pub(super) fn follow_the_standbys(cluster: &Cluster) -> Result<()> {
     wait_until("the readers are counted", TIMEOUT, || Ok(host.metric("read_only_pool_clients")? == 4))?;
     first.sql("ALTER ROLE app SET TimeZone = 'Asia/Tokyo'")?;
     wait_until("a setting arrives", TIMEOUT, || Ok(host.sql(&reads, "SHOW TimeZone")? == "Asia/Tokyo"))?;
+
+    println!("  the standby replays a change late");
+    second.sql("SELECT pg_wal_replay_pause()")?;
+    first.sql("ALTER ROLE app SET TimeZone = 'Europe/Paris'")?;
+    sleep(Duration::from_secs(2));
+    second.sql("SELECT pg_wal_replay_resume()")?;
+    wait_until("that arrives too", TIMEOUT, || Ok(host.sql(&reads, "SHOW TimeZone")? == "Europe/Paris"))?;
 
     println!("  a report on the standby does not delay a switchover");
     let _report = host.spawn_sql(&reads, &["SELECT pg_sleep(600)"])?;

@@ -40,6 +40,16 @@ pub(crate) fn ends_with_the_transaction(cluster: &Cluster) -> Result<()> {
     ensure!(host.sql("", "SHOW TimeZone")? != zone, "the next client has that time zone");
     check_prepared_statements(&host)?;
     ensure!(host.sql("", "SELECT pg_backend_pid()")? == session, "the server session was not reused");
+    check_search_path(&host)
+}
+
+/// A path from the connection string applies to each of its client's transactions, and to no other client.
+fn check_search_path(host: &PoolerHost) -> Result<()> {
+    let show = "SHOW search_path";
+    let default = host.sql("", show)?;
+    let own = host.spawn_sql("options=-csearch_path=shop", &[show, show, show])?.wait(TIMEOUT)?.checked()?;
+    ensure!(own == "shop\nshop\nshop", "a client has lost its search_path: {own}");
+    ensure!(host.sql("", show)? == default, "the next client has that search_path");
     Ok(())
 }
 
