@@ -7,6 +7,7 @@ use primacy_features::managed_etcd::report::EtcdReport;
 use primacy_member::metrics::Page;
 use primacy_member::settings::Settings;
 use primacy_member::status::Overview;
+use primacy_postgres::Workload;
 use serde_json::Value;
 
 /// The values of `state`, indexed by their number in `patroni_postgres_state`.
@@ -107,6 +108,11 @@ pub(crate) fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u6
     );
     primacy_metrics(&mut page, snapshot, node.as_ref(), &status);
     disk(&mut page, snapshot);
+    let help = "Time for which this standby has replayed none of the WAL that it has received";
+    page.put("primacy_replay_stalled_seconds", help, snapshot.replay_stalled_seconds(now));
+    if let Some(found) = &snapshot.workload {
+        workload(&mut page, found);
+    }
     standing_errors(&mut page, now);
     page.text.extend(snapshot.archive.iter().map(|status| archiving(status, settings)));
     page.text
@@ -133,6 +139,30 @@ fn disk(page: &mut Page, snapshot: &Overview) {
     if let Some((headroom, capacity)) = snapshot.disk.space {
         page.put("primacy_disk_headroom_bytes", "Space left until the first volume counts as full", headroom);
         page.put("primacy_disk_capacity_bytes", "Size of that volume", capacity);
+    }
+}
+
+fn workload(page: &mut Page, workload: &Workload) {
+    page.put("primacy_connections", "Client sessions of PostgreSQL", workload.connections);
+    let help = "Client sessions at which PostgreSQL refuses ordinary roles";
+    page.put("primacy_connection_limit", help, workload.connection_limit);
+    let queue = workload.lock_queue.clone().unwrap_or_default();
+    page.put(
+        "primacy_lock_waiting_sessions",
+        "Sessions that wait for a lock, except an advisory one",
+        queue.waiting,
+    );
+    page.put("primacy_lock_wait_seconds", "The longest of those waits", queue.seconds);
+    let help = "Age of the oldest unfrozen transaction ID or multixact ID in any database";
+    page.put("primacy_transaction_id_age", help, workload.oldest.age);
+    page.put("primacy_max_wal_size_bytes", "The parameter max_wal_size", workload.max_wal_bytes);
+    page.begin("primacy_slot_retained_bytes", "WAL that a replication slot retains");
+    for slot in &workload.slots {
+        page.sample(&[("slot", &slot.name)], slot.bytes);
+    }
+    page.begin("primacy_slot_active", "1 if a consumer is connected to a replication slot");
+    for slot in &workload.slots {
+        page.sample(&[("slot", &slot.name)], u8::from(slot.is_active));
     }
 }
 

@@ -302,6 +302,108 @@ tests:
               description: "Run primacy doctor on that host."
               manual: /usr/share/primacy/docs/operations/doctor.md
   - input_series:
+      - series: 'primacy_connections{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 50x19 95x40
+      - series: 'primacy_connection_limit{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 100x60
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyConnectionsNearLimit
+        eval_time: 21m
+      - alertname: PrimacyConnectionsNearLimit
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "PostgreSQL uses at least 90% of its connections on main/db1"
+              description: "End idle sessions, or lower the pool sizes."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#too-many-connections
+  - input_series:
+      - series: 'primacy_connections{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 95x19 100x40
+      - series: 'primacy_connection_limit{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 100x60
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyConnectionsExhausted
+        eval_time: 19m
+      - alertname: PrimacyConnectionsExhausted
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: critical}
+            exp_annotations:
+              summary: "PostgreSQL refuses new connections on main/db1"
+              description: "End idle sessions, or lower the pool sizes."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#too-many-connections
+  - input_series:
+      - series: 'primacy_lock_wait_seconds{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 40x60
+      - series: 'primacy_lock_waiting_sessions{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 1x19 8x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyLockQueue
+        eval_time: 19m
+      - alertname: PrimacyLockQueue
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "Sessions have waited 30 seconds for a lock on main/db1"
+              description: "Run primacy doctor, which names the blocking session."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#sessions-wait-for-a-lock
+  - input_series:
+      - series: 'primacy_slot_retained_bytes{job="primacy",instance="db1:8008",scope="main",name="db1",slot="cdc"}'
+        values: 1500000000x60
+      - series: 'primacy_slot_active{job="primacy",instance="db1:8008",scope="main",name="db1",slot="cdc"}'
+        values: 1x19 0x40
+      - series: 'primacy_max_wal_size_bytes{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 1073741824x60
+      - series: 'patroni_primary{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 1x60
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacySlotRetainsWal
+        eval_time: 29m
+      - alertname: PrimacySlotRetainsWal
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, slot: cdc, severity: warning}
+            exp_annotations:
+              summary: "The slot cdc retains much WAL on main/db1"
+              description: "Start its consumer, or drop the slot."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-slot-retains-wal
+  - input_series:
+      - series: 'primacy_transaction_id_age{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 900000000x19 1100000000x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyTransactionIdAge
+        eval_time: 29m
+      - alertname: PrimacyTransactionIdAge
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: critical}
+            exp_annotations:
+              summary: "Cluster main approaches a transaction ID wraparound"
+              description: "Run primacy doctor, which names the database and the cause."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#transaction-id-wraparound
+  - input_series:
+      - series: 'primacy_replay_stalled_seconds{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 70x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyReplayStalled
+        eval_time: 19m
+      - alertname: PrimacyReplayStalled
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "The standby main/db1 receives WAL, but replays none"
+              description: "End the conflicting queries, or restart its PostgreSQL."
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-standby-does-not-replay
+  - input_series:
       - series: 'primacy_archive_error{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
     interval: 1m

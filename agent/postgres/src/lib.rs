@@ -96,6 +96,9 @@ pub use server::pooled::{LaggingStandbys, OpenTransaction, PooledRoles, PoolerCh
 pub use server::software::{Examination, Findings, Scope, SoftwareReport};
 pub use server::status::{ServerStatus, Timestamp};
 pub use server::table_locks::TableLocks;
+pub use server::workload::{
+    Blocker, Horizon, LockQueue, OldestDatabase, RoleSessions, SlotRetention, Workload,
+};
 pub use settings::{DesiredConfig, Settings, SlotSettings, Upstream, User};
 pub use sql::pinned::{INSPECTION_OPTIONS, superuser_options};
 pub use tokio::time::Instant;

@@ -41,15 +41,20 @@ fn worst(outcomes: &[Outcome]) -> Verdict {
 }
 
 fn cells(outcome: &Outcome) -> Vec<String> {
-    let Outcome { id, status, subject, message, remedy } = outcome.clone();
+    let Outcome { id, status, subject, message, remedy, .. } = outcome.clone();
     let cells = [id.to_owned(), status.label().to_lowercase(), subject.unwrap_or_default(), message];
     cells.into_iter().chain([remedy.unwrap_or_default()]).map(|cell| printable(&cell)).collect()
 }
 
+/// The most checks that could not run for one reason and are named without `--verbose`.
+const LISTED_CHECKS_MAX: usize = 4;
+
 /// A summary line, which is all that many monitoring systems show, and then the findings, worst first.
 fn text(scope: &str, outcomes: &[Outcome], verbose: bool) -> String {
-    let mut shown: Vec<_> =
-        outcomes.iter().filter(|outcome| verbose || outcome.status > Verdict::Ok).collect();
+    let mut shown: Vec<_> = outcomes
+        .iter()
+        .filter(|outcome| verbose || outcome.is_notable || outcome.status > Verdict::Ok)
+        .collect();
     shown.sort_by_key(|outcome| std::cmp::Reverse(outcome.status));
     let mut groups: Vec<Vec<&Outcome>> = Vec::new();
     for outcome in shown {
@@ -61,7 +66,10 @@ fn text(scope: &str, outcomes: &[Outcome], verbose: bool) -> String {
     let mut lines = vec![summary(scope, outcomes)];
     for group in groups {
         let first = group[0];
-        let ids = listed(&group, |it| Some(it.id));
+        let mut ids = listed(&group, |it| Some(it.id));
+        if first.status == Verdict::Unknown && group.len() > LISTED_CHECKS_MAX && !verbose {
+            ids = format!("{} and {} more", first.id, group.len() - 1);
+        }
         let subjects = listed(&group, |it| it.subject.as_deref());
         let place = if subjects.is_empty() { String::new() } else { format!(" on {subjects}") };
         let label = first.status.label();
@@ -115,7 +123,14 @@ mod tests {
 
     fn outcome(id: &'static str, status: Verdict, subject: &str, message: &str) -> Outcome {
         let remedy = (status > Verdict::Unknown).then(|| "fix it".to_owned());
-        Outcome { id, status, subject: Some(subject.to_owned()), message: message.to_owned(), remedy }
+        Outcome {
+            id,
+            status,
+            subject: Some(subject.to_owned()),
+            message: message.to_owned(),
+            remedy,
+            is_notable: false,
+        }
     }
 
     #[test]

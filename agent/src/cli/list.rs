@@ -1,7 +1,7 @@
 //! `primacy list` and `primacy topology`.
 
 use super::args::{ListArgs, Output};
-use super::cluster::settings;
+use super::cluster::{settings, store_client};
 use super::failure::Failure;
 use super::survey::{self, NO_ANSWER, Survey};
 use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
@@ -13,6 +13,7 @@ use primacy_member::settings::{Address, STORE, Section, Settings, pause};
 use primacy_member::status::advice::Available;
 use primacy_member::status::progress::ProgressReport;
 use primacy_store::records::member_key::field;
+use primacy_store::records::sites;
 use primacy_store::records::snapshot::Snapshot;
 use primacy_store::records::split;
 use primacy_store::records::switchover::ScheduledSwitchover;
@@ -82,7 +83,8 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             };
             let split =
                 split_footer(&settings, Some(&snapshot)) + &super::procedure::footer(&snapshot.contents);
-            table(&settings.scope, &rows, order) + &source + &split + &problems + &paused + &scheduled
+            let down = down_footer(&settings, &snapshot).await?;
+            table(&settings.scope, &rows, order) + &source + &down + &split + &problems + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -294,6 +296,22 @@ fn problems(rows: &[Value]) -> String {
         );
     }
     lines.iter().map(|line| format!("\n {}", printable(&available.limit(line)))).collect()
+}
+
+/// The lines about the members that have no row, because their agent has no key in the store.
+async fn down_footer(settings: &Settings, snapshot: &Snapshot) -> Result<String, Failure> {
+    let mut down = snapshot.absent_members();
+    if !down.is_empty() {
+        let removed = snapshot.removed_members(&store_client(settings)?).await;
+        down.retain(|name| !removed.contains(name));
+    }
+    let sites = sites::in_store(&snapshot.contents);
+    let line = |name: &String| {
+        let site =
+            sites.get(&name.as_str().into()).map(|site| format!(" in site {site}")).unwrap_or_default();
+        format!("\n {} is down, or cannot reach {STORE}", printable(&format!("{name}{site}")))
+    };
+    Ok(down.iter().map(line).collect())
 }
 
 /// The lines about the members that have run in a second cluster.

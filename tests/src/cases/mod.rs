@@ -37,6 +37,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("clients", api::clients::CASES),
     ("dashboard", api::dashboard::CASES),
     ("doctor", api::doctor::CASES),
+    ("doctor-workload", api::doctor_workload::CASES),
     ("logs", api::logs::CASES),
     ("monitoring", api::monitoring::CASES),
     ("rest-load", api::rest_load::CASES),

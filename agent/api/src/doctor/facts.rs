@@ -6,8 +6,8 @@ use primacy_features::backup::copy::Description;
 use primacy_features::pooler::protocol::SeenPooler;
 use primacy_member::status::member::MemberStatus;
 use primacy_os::memory::ServerMemory;
-use primacy_postgres::SoftwareReport;
 use primacy_postgres::adoption::DebianCluster;
+use primacy_postgres::{SoftwareReport, Workload};
 use primacy_store::backend::Server;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ pub struct Facts {
     pub version: String,
     /// The member that etcd names as the leader, if any.
     pub leader: Fact<Option<String>>,
+    /// `None` without the store, and if it has no record of a failover.
+    pub(super) last_failover: Option<Failover>,
     /// The dynamic configuration.
     pub config: Fact<ClusterConfig>,
     /// All known members that run PostgreSQL.
@@ -46,6 +48,15 @@ pub struct Facts {
     pub servers: Option<Vec<Server>>,
     /// The etcd cluster.
     pub etcd: Etcd,
+}
+
+/// An election that was no switchover.
+#[derive(Clone, Debug)]
+pub(super) struct Failover {
+    /// In seconds since 1970.
+    pub at: i64,
+    pub from: Option<String>,
+    pub to: String,
 }
 
 /// The cluster-wide settings that the rules need.
@@ -93,6 +104,24 @@ pub(crate) struct MemberReport {
     pub crash: Option<CrashHandling>,
     /// The poolers that report to it.
     pub poolers: Vec<SeenPooler>,
+    /// `None` while PostgreSQL does not accept sessions.
+    pub workload: Option<Fact<Workload>>,
+    pub new_session: NewSession,
+    pub replay_stalled_seconds: u64,
+    /// Why this standby gets no WAL.
+    pub stream_problem: Option<String>,
+}
+
+/// The result of an agent's attempt to open a session on its server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NewSession {
+    #[default]
+    NotTried,
+    Opened,
+    TimedOut,
+    /// With PostgreSQL's message.
+    Failed(String),
 }
 
 /// The host of a member or of a witness.

@@ -44,11 +44,14 @@ pub struct Outcome {
     pub message: String,
     /// The action that resolves a warning or a critical finding.
     pub remedy: Option<String>,
+    /// The text output shows it even if the check has passed.
+    #[serde(skip)]
+    pub is_notable: bool,
 }
 
 impl Outcome {
     fn new(status: Verdict, message: impl Into<String>) -> Outcome {
-        Outcome { id: "", status, subject: None, message: message.into(), remedy: None }
+        Outcome { id: "", status, subject: None, message: message.into(), remedy: None, is_notable: false }
     }
 
     pub(super) fn skipped(reason: impl Into<String>) -> Outcome {
@@ -57,6 +60,10 @@ impl Outcome {
 
     pub(super) fn ok(message: impl Into<String>) -> Outcome {
         Outcome::new(Verdict::Ok, message)
+    }
+
+    pub(super) fn notable(message: impl Into<String>) -> Outcome {
+        Outcome { is_notable: true, ..Outcome::ok(message) }
     }
 
     pub(super) fn unknown(reason: impl Into<String>) -> Outcome {

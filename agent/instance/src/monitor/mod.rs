@@ -10,8 +10,10 @@ mod observation;
 mod probe;
 mod progress;
 mod remote_apply;
+mod replay;
 mod reserve;
 mod space;
 mod storage;
+mod workload;
 
 pub(crate) use probe::Monitor;

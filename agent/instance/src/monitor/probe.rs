@@ -5,7 +5,9 @@ use super::coverage::CoverageWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
 use super::lost_sites::LostSites;
+use super::replay::ReplayWatch;
 use super::space::SpaceCheck;
+use super::workload::WorkloadWatch;
 use super::{address, observation, progress, remote_apply};
 use crate::adapter;
 use crate::context::Context;
@@ -64,6 +66,8 @@ pub(crate) struct Monitor {
     space: SpaceCheck,
     checksums: ChecksumWatch,
     coverage: CoverageWatch,
+    workload: WorkloadWatch,
+    replay: ReplayWatch,
     details: Writer<Details>,
     start_error: Writer<Option<String>>,
     exits: RefCell<Exits>,
@@ -100,6 +104,8 @@ impl Monitor {
             space: SpaceCheck::start(ctx.clone()),
             checksums: ChecksumWatch::new(&ctx),
             coverage: CoverageWatch::new(&ctx),
+            workload: WorkloadWatch::new(&ctx),
+            replay: ReplayWatch::new(&ctx),
             details: ctx.status.details.writer(),
             start_error: ctx.status.start_error.writer(),
             ctx,
@@ -258,6 +264,8 @@ impl Monitor {
         self.health.check_storage(&instance);
         self.coverage.observe(&self.ctx, &instance);
         self.checksums.observe(&self.ctx, &instance);
+        self.workload.observe(&self.ctx, &instance);
+        self.replay.observe(&self.ctx, &instance, &details);
         self.follower.observe(&instance, details.paused);
         let postmaster =
             instance.is_running().then(|| details.postmaster.or_else(|| self.postmaster())).flatten();

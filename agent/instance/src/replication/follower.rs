@@ -48,6 +48,7 @@ pub(crate) struct Follower {
     sparse_until: Cell<Option<Time>>,
     receiver: ReceiverWatch,
     stall: RefCell<ReplicationStall>,
+    problem: Writer<Option<String>>,
     replay: RefCell<ReplayPause>,
     wal_search: WalSearch,
     restore: RefCell<RestoreWatch>,
@@ -68,6 +69,7 @@ impl Follower {
             leader_check: LeaderCheck::new(ctx.clone(), verdict.clone()),
             verdict,
             delay: DelayWatch::new(ctx.clone()),
+            problem: ctx.status.stream_problem.writer(),
             ctx,
             source: RefCell::default(),
             archive_trust: ArchiveTrust::default(),
@@ -161,6 +163,7 @@ impl Follower {
         if matches!(instance, Instance::Standby { streaming: true, .. }) && !stall.is_stalled() {
             // WAL that was missing during one interruption says nothing about the next one.
             self.wal_search.reset();
+            self.problem.set(None);
         }
     }
 
@@ -240,6 +243,7 @@ impl Follower {
         self.configure(leader, &upstream, by).await?;
         self.router.connected(leader, upstream);
         self.stall.take();
+        self.problem.set(None);
         self.restore.take();
         self.wal_search.reset();
         Ok(())
@@ -353,18 +357,25 @@ impl Follower {
             );
         }
         if self.ctx.postgres.has_recovery_conflict(probe_deadline()).await.unwrap_or(false) {
+            self.problem.set(Some(format!("no WAL arrives from {member}, because replay waits for a query")));
             return tracing::warn!(
                 stalled_s,
                 "no WAL received from {member} because replay waits for a query; PostgreSQL reconnects when the query ends or \
                  max_standby_streaming_delay has passed, and the agent ends it if commits need this standby"
             );
         }
-        let postgres_error = self.ctx.postgres.last_failure();
+        let postgres_error = if self.receiver.was_unanswered.take() {
+            Some("the connection timed out".to_owned())
+        } else {
+            self.ctx.postgres.last_failure()
+        };
+        self.problem
+            .set(postgres_error.as_ref().map(|error| format!("no WAL arrives from {member}: {error}")));
         let archive_error = self.wal_search.error();
         tracing::warn!(
             stalled_s,
             error = result.err().map(tracing::field::display),
-            postgres_error = if self.receiver.was_unanswered.take() { Some("the connection timed out".to_owned()) } else { postgres_error },
+            postgres_error,
             wal_search_error = archive_error,
             postgres_log = %self.ctx.postgres.log_path().display(),
             "no WAL received from {member}; retrying the replication connection"

@@ -43,6 +43,13 @@ pub struct Election {
     pub standby_cluster: bool,
 }
 
+impl Election {
+    /// Whether it replaced a leader that did not hand over.
+    pub fn is_failover(&self) -> bool {
+        matches!(self.cause.as_deref(), Some("failover" | "manual failover"))
+    }
+}
+
 /// Turns the core's events into notes.
 #[derive(Default)]
 pub struct Elections(RefCell<Seen>);

@@ -22,6 +22,7 @@ pub mod wait_reason;
 pub use member::MemberStatus;
 pub use topic::{Shared, Topic, Writer};
 
+use crate::host::clock::duration;
 use crate::settings::STORE;
 use crate::status::archive::ArchiveStatus;
 use crate::status::events::Events;
@@ -33,7 +34,7 @@ use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::slots::unlisted::UnlistedSlots;
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::{Command, DataDirId, Epoch, Input, Lsn, Node, Position, Status, Time};
-use primacy_postgres::{ChecksumStatus, CommitLibrary, Timestamp};
+use primacy_postgres::{ChecksumStatus, CommitLibrary, Timestamp, Workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -116,6 +117,12 @@ topics! {
     progress: Option<ProgressReport>,
     /// Checksum watch: PostgreSQL's statistics, while it runs and reports them.
     checksums: Option<ChecksumStatus>,
+    /// Workload watch: the sessions and slots, while PostgreSQL runs and reports them.
+    workload: Option<Workload>,
+    /// Replay watch: since when this standby has replayed none of the WAL that it has received.
+    replay_stalled_since: Option<Time>,
+    /// Follower: why this standby gets no WAL from its upstream.
+    stream_problem: Option<String>,
     /// Fitness watch: the state of locales, libraries and indexes.
     software: software::SoftwareStatus,
     /// Freshness watch: this standby gets no reads, because it is not known to be recent.
@@ -328,6 +335,11 @@ impl Overview {
     /// Whether the cluster is in maintenance mode.
     pub fn is_paused(&self) -> bool {
         self.node.as_deref().is_some_and(Node::is_paused)
+    }
+
+    /// The seconds for which this standby has replayed none of the WAL that it has received.
+    pub fn replay_stalled_seconds(&self, now: Time) -> u64 {
+        self.replay_stalled_since.map_or(0, |since| duration(now.since(since)).as_secs())
     }
 
     /// Bytes of WAL that this standby has received but not replayed; 0 if unknown.

@@ -217,10 +217,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<T, Error> {
         let row = self.sql.read_row(what, query, deadline).await?;
-        let text = row.into_iter().next().flatten().unwrap_or_default();
-        // The parser's message could quote a verifier.
-        let invalid = |_| Error::Sql { what, why: "the result is invalid".to_owned(), state: None };
-        serde_json::from_str(&text).map_err(invalid)
+        super::json::parse(what, row)
     }
 }
 

@@ -1,10 +1,12 @@
 //! One consistent read of a cluster's keys, and the offline changes that commands base on it.
 
 use super::directory::Contents;
+use super::hosts;
 use super::node::{self, InvalidRecordLog};
 use super::patroni_keys;
 use crate::backend::{Backend, Entry, StoreError, Write};
 use crate::paths::{Meaning, Paths};
+use futures_util::future::join_all;
 use primacy_core::Lsn;
 use primacy_core::store::{Key, Record, View};
 use primacy_os::format;
@@ -64,6 +66,20 @@ impl Snapshot {
         snapshot.view =
             node::view(paths, &entries, revision, &InvalidRecordLog::default()).unwrap_or_default();
         Ok(snapshot)
+    }
+
+    /// The members of the cluster whose agent has no key.
+    pub fn absent_members(&self) -> Vec<String> {
+        let recorded = self.view.members.keys().map(ToString::to_string);
+        recorded.filter(|name| !self.contents.members.contains_key(name)).collect()
+    }
+
+    /// Those that are absent because they were removed. One whose record cannot be read does not count.
+    pub async fn removed_members(&self, store: &impl Backend) -> Vec<String> {
+        let checks = self.absent_members().into_iter().map(async |name| {
+            hosts::is_removed(store, &self.view, &name).await.unwrap_or(false).then_some(name)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// Whether the store has no key of this cluster.

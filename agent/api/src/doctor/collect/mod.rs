@@ -3,22 +3,22 @@
 mod certificates;
 mod etcd;
 mod exposure;
+mod failovers;
 pub mod host;
 mod limits;
 mod members;
 pub mod routes;
 mod services;
+pub(crate) mod sessions;
 pub mod software;
 
 use self::limits::no_answer;
 use super::facts::{ClusterConfig, Etcd, Fact, Facts, Timing};
 use super::sites::SiteFacts;
-use futures_util::future::join_all;
 use primacy_features::managed_etcd::split_members;
 use primacy_member::host::clock::duration;
 use primacy_member::settings::{STORE, Section, Settings, Source, pause};
 use primacy_store::backend::Backend as _;
-use primacy_store::records::hosts;
 use primacy_store::records::snapshot::Snapshot;
 use primacy_store::{StoreClient, timeout_limit};
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         let latency = async { read_latency(snapshot.as_ref().and(client.as_ref())?).await };
         let members = async {
             let removed = match (&client, &snapshot) {
-                (Ok(client), Ok(snapshot)) => removed_members(client, snapshot).await,
+                (Ok(client), Ok(snapshot)) => snapshot.removed_members(client).await,
                 _ => Vec::new(),
             };
             members::query(settings, snapshot.as_ref().ok(), &removed, cached).await
@@ -64,15 +64,14 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             sites = Some(SiteFacts::new(&settings, snapshot));
         }
         let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
-        let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
-        (leader, dynamic, answers, reports, sites, split, witnesses, latency)
+        (snapshot, dynamic, answers, reports, sites, split, witnesses, latency)
     };
     let (cluster, etcd_members, servers) = tokio::join!(
         cluster,
         async { if settings.store.is_etcd() { etcd::members(settings).await } else { Ok(Vec::new()) } },
         other_store
     );
-    let (leader, dynamic, answers, software, sites, split, mut witnesses, read_latency) = cluster;
+    let (snapshot, dynamic, answers, software, sites, split, mut witnesses, read_latency) = cluster;
     // The record of a host outlasts its removal from etcd.
     witnesses.retain(|(name, _)| {
         name == settings.name.as_str() || etcd_members.iter().flatten().any(|it| it.name == *name)
@@ -81,7 +80,8 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
     Facts {
         now: jiff::Timestamp::now().as_second(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        leader,
+        last_failover: snapshot.as_ref().ok().and_then(failovers::last),
+        leader: snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name)),
         config: dynamic.and_then(|dynamic| cluster_config(source, dynamic)),
         members: answers.members,
         reports: answers.reports,
@@ -105,16 +105,6 @@ async fn read_store(client: &Fact<StoreClient>) -> Fact<Snapshot> {
     let read = timeout(STORE_TIMEOUT, Snapshot::read(client.as_ref()?)).await;
     let read = read.map_err(|_| no_answer(STORE_TIMEOUT)).and_then(|read| read.map_err(|it| it.to_string()));
     read.map_err(|reason| format!("cannot read from {STORE}: {reason}"))
-}
-
-/// The members that are down because they were removed. One whose record cannot be read is reported as down.
-async fn removed_members(client: &StoreClient, snapshot: &Snapshot) -> Vec<String> {
-    let recorded = snapshot.view.members.keys().map(ToString::to_string);
-    let down = recorded.filter(|name| !snapshot.contents.members.contains_key(name));
-    let checks = down.map(async |name| {
-        hosts::is_removed(client, &snapshot.view, &name).await.unwrap_or(false).then_some(name)
-    });
-    join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// Times a few reads on the open connection. The fastest shows the network and etcd, without this host's load.

@@ -1,7 +1,7 @@
 //! Rules for the cluster as a whole: its leader, its members and its modes.
 
-use super::subjects::{NO_MEMBER, answering, same_version};
-use crate::doctor::facts::{Facts, Member};
+use super::subjects::{NO_MEMBER, answering, period, same_version};
+use crate::doctor::facts::{Facts, Member, MemberReport};
 use crate::doctor::outcome::Outcome;
 use primacy_member::settings::{STORE, tags};
 use primacy_member::status::member::MemberStatus;
@@ -11,6 +11,12 @@ use primacy_store::records::split;
 
 const START_REMEDY: &str =
     "correct the cause, and the agent retries by itself; `primacy edit-config` changes a parameter";
+
+/// How long a failover is shown.
+const RECENT_SECONDS: i64 = 24 * 3_600;
+
+/// How long a standby may replay nothing of the WAL that it has received.
+const REPLAY_STALL_SECONDS_MAX: u64 = 10;
 
 pub(super) fn is_primary(status: &MemberStatus) -> bool {
     ["primary", "standby_leader"].contains(&status.role.as_str())
@@ -106,6 +112,22 @@ fn start_remedy(down: &str, has_waiting_member: bool) -> String {
     )
 }
 
+/// A failover that is over needs no action, so it does not change the exit code.
+pub(super) fn failover(facts: &Facts) -> Vec<Outcome> {
+    if let Err(reason) = &facts.leader {
+        return vec![Outcome::unknown(reason)];
+    }
+    let Some(failover) = facts.last_failover.as_ref().filter(|it| facts.now - it.at < RECENT_SECONDS) else {
+        return vec![Outcome::ok("there was no failover in the last 24 hours")];
+    };
+    let from = failover.from.as_ref().map(|name| format!(" from {name}")).unwrap_or_default();
+    let age = period((facts.now - failover.at).max(0) as f64);
+    vec![Outcome::notable(format!(
+        "there was a failover{from} to {} {age} ago; `primacy history` shows any data loss",
+        failover.to
+    ))]
+}
+
 pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
     let split = facts.split.iter().map(|name| {
         Outcome::critical(
@@ -115,12 +137,12 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
         .about(name)
     });
     let others = facts.members.iter().filter(|it| !facts.split.contains(&it.name));
-    let outcomes = split.chain(others.map(|it| member(it).about(&it.name)));
+    let outcomes = split.chain(others.map(|it| member(it, facts.reports.get(&it.name)).about(&it.name)));
     let incomplete = facts.leader.as_ref().err().map(Outcome::unknown);
     outcomes.chain(incomplete).collect()
 }
 
-fn member(member: &Member) -> Outcome {
+fn member(member: &Member, report: Option<&MemberReport>) -> Outcome {
     let name = &member.name;
     let status = match (&member.status, member.is_registered) {
         (Ok(status), _) => status,
@@ -141,6 +163,7 @@ fn member(member: &Member) -> Outcome {
         }
     };
     let events = format!("see `primacy events --member {name}`");
+    let stalled_seconds = report.map_or(0, |it| it.replay_stalled_seconds);
     if let Some(reason) = &status.needs_operator {
         Outcome::critical(
             format!("it needs an operator: {reason}"),
@@ -178,6 +201,13 @@ fn member(member: &Member) -> Outcome {
         )
     } else if status.xlog.as_ref().is_some_and(|wal| wal.paused == Some(true)) {
         Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
+    } else if stalled_seconds >= REPLAY_STALL_SECONDS_MAX {
+        Outcome::warning(
+            format!("it receives WAL, but has replayed none for {}", period(stalled_seconds as f64)),
+            format!(
+                "end the queries that conflict with recovery; if there are none, run `primacy restart {name}`"
+            ),
+        )
     } else if let Some(error) = &status.topology_error {
         Outcome::warning(error.clone(), "see /usr/share/primacy/docs/operations/topology.md")
     } else if status.upstream.as_ref().is_some_and(|it| it.archive) {
@@ -186,6 +216,12 @@ fn member(member: &Member) -> Outcome {
         Outcome::ok("replaying delayed WAL; it streams again afterwards")
     } else if is_primary(status) || is_streaming(status) {
         Outcome::ok(if is_primary(status) { status.role.replace('_', " ") } else { "streaming".to_owned() })
+    } else if let Some(problem) = report.and_then(|it| it.stream_problem.as_ref()) {
+        Outcome::warning(
+            format!("it does not stream: {problem}"),
+            "check the firewall, pg_hba.conf and the replication password \
+             (/usr/share/primacy/docs/operations/troubleshooting.md, \"A standby does not stream\")",
+        )
     } else {
         Outcome::warning(
             "it does not stream from a primary",

@@ -18,6 +18,7 @@ mod store;
 mod subjects;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use super::facts::Facts;
 use super::outcome::Outcome;
@@ -28,6 +29,7 @@ type Rule = fn(&Facts) -> Vec<Outcome>;
 /// All checks. Monitoring systems match the identifiers, so they never change.
 const CHECKS: &[(&str, Rule)] = &[
     ("cluster.leader", cluster::leader),
+    ("cluster.failover", cluster::failover),
     ("cluster.members", cluster::members),
     ("cluster.redundancy", cluster::redundancy),
     ("cluster.replication", cluster::replication),
@@ -40,6 +42,10 @@ const CHECKS: &[(&str, Rule)] = &[
     ("agent.errors", agent::errors),
     ("agent.bootstrap", agent::bootstrap),
     ("postgres.fencing", postgres::fencing),
+    ("postgres.connections", workload::connections),
+    ("postgres.locks", workload::locks),
+    ("postgres.retained_wal", workload::retained_wal),
+    ("postgres.wraparound", workload::wraparound),
     ("postgres.archive", postgres::archive),
     ("postgres.unarchived", postgres::unarchived),
     ("postgres.checksums", postgres::checksums),

@@ -39,6 +39,11 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
         })
         .collect();
     outcomes.extend(misspellings(&names));
+    let lost: Vec<Outcome> = names.iter().filter_map(|site| lost_site(facts, stored, &hosts, site)).collect();
+    if !lost.is_empty() {
+        // The weaknesses of the other sites would only repeat this.
+        return [outcomes, lost].concat();
+    }
     let has_primary =
         |leader: &Name| answering(facts).any(|(name, status)| name == leader.as_str() && is_primary(status));
     match stored.record.as_ref().filter(|record| has_primary(&record.leader)) {
@@ -64,6 +69,26 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
         }
     }
     outcomes
+}
+
+/// The finding for a site in which neither an agent nor an etcd member is known to run.
+fn lost_site(facts: &Facts, stored: &SiteFacts, hosts: &BTreeSet<Name>, site: &str) -> Option<Outcome> {
+    let is_running = |name: &str| {
+        let mut members = facts.members.iter().filter(|member| member.name == name);
+        let mut etcd = facts.etcd.members.iter().flatten().filter(|member| member.name == name);
+        members.any(|member| member.status.is_ok() || member.is_registered == Some(true))
+            || etcd.any(|member| member.status.is_ok())
+    };
+    let names: Vec<&str> =
+        hosts.iter().filter(|name| stored.sites.of(name) == Some(site)).map(Name::as_str).collect();
+    if names.iter().any(|name| is_running(name)) {
+        return None;
+    }
+    let finding = Outcome::warning(
+        format!("the site is down or cut off: none of its hosts answers ({})", names.join(", ")),
+        format!("restore the site; until then, the cluster may not survive the loss of another one ({PAGE})"),
+    );
+    Some(finding.about(site))
 }
 
 /// A misspelled name counts as another site, so a local standby could acknowledge commits alone.

@@ -4,6 +4,7 @@ use super::{CHECKS, Skip, judge};
 use crate::doctor::facts::*;
 use crate::doctor::outcome::{Outcome, Verdict};
 use primacy_member::status::member::{Archive, Checksums, MemberStatus};
+use primacy_postgres::{LockQueue, SlotRetention, Workload};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,6 +83,7 @@ fn healthy() -> Facts {
     let timing = timing(5, 350);
     Facts {
         split: Vec::new(),
+        last_failover: None,
         now: NOW,
         version: "1.0".to_owned(),
         leader: Ok(Some("a".to_owned())),
@@ -692,4 +694,79 @@ fn a_failover_is_not_promised_if_it_would_lose_a_slot() {
     assert!(crash_outcomes(handling.clone(), |_| ())[0].message.contains("causes a failover"));
     let with_slot = crash_outcomes(handling, |facts| status(facts, 0).unreplicated_slots.push("cdc".into()));
     assert!(with_slot[0].message.contains("recovered in place"), "{with_slot:?}");
+}
+
+fn with_workload(index: usize, change: impl FnOnce(&mut Workload)) -> String {
+    findings(|facts| {
+        let mut workload = Workload { connection_limit: 100, max_wal_bytes: GB, ..Workload::default() };
+        change(&mut workload);
+        member_report(facts, index).workload = Some(Ok(workload));
+    })
+}
+
+#[test]
+fn connections_are_reported_before_they_are_used_up() {
+    let found = [89, 90, 100].map(|count| with_workload(0, |it| it.connections = count));
+    assert_eq!(found, ["", "WARNING postgres.connections", "CRITICAL postgres.connections"]);
+}
+
+#[test]
+fn a_single_session_may_wait_longer_than_a_queue() {
+    for (waiting, seconds, expected) in [
+        (50, 4, ""),
+        (2, 5, "WARNING postgres.locks"),
+        (10, 5, "CRITICAL postgres.locks"),
+        (1, 59, ""),
+        (1, 60, "WARNING postgres.locks"),
+    ] {
+        let queue = LockQueue { waiting, seconds, blocker: None };
+        assert_eq!(with_workload(0, |it| it.lock_queue = Some(queue)), expected, "{waiting} for {seconds} s");
+    }
+}
+
+#[test]
+fn a_slot_without_a_consumer_is_reported_earlier_but_only_on_the_primary() {
+    for (index, name, gigabytes, is_active, is_reported) in [
+        (0, "cdc", 1, false, true),
+        (0, "cdc", 1, true, false),
+        (0, "cdc", 2, true, true),
+        (1, "cdc", 1, false, false),
+        (1, "cdc", 2, false, true),
+        (0, "b", 9, false, false),
+    ] {
+        let slot = SlotRetention { name: name.to_owned(), bytes: gigabytes * GB, is_active };
+        let found = with_workload(index, |it| it.slots.push(slot));
+        assert_eq!(
+            found == "WARNING postgres.retained_wal",
+            is_reported,
+            "{index} {name} {gigabytes} {is_active}"
+        );
+    }
+}
+
+#[test]
+fn an_age_that_autovacuum_has_not_reached_is_reported_only_if_it_is_critical() {
+    for (millions, freeze_millions, expected) in [
+        (999, 200, ""),
+        (1_000, 200, "WARNING postgres.wraparound"),
+        (1_100, 1_200, ""),
+        (1_600, 2_000, "CRITICAL postgres.wraparound"),
+    ] {
+        let found = with_workload(0, |it| {
+            it.oldest.age = millions * 1_000_000;
+            it.oldest.freeze_age = freeze_millions * 1_000_000;
+        });
+        assert_eq!(found, expected, "{millions} million");
+    }
+}
+
+#[test]
+fn a_failover_is_shown_for_a_day_and_is_no_finding() {
+    for (age, is_shown) in [(DAY - 1, true), (DAY, false)] {
+        let mut facts = healthy();
+        facts.last_failover = Some(Failover { at: NOW - age, from: None, to: "a".to_owned() });
+        let outcomes = judge(&facts, &[]);
+        assert_eq!(outcomes.iter().any(|it| it.is_notable), is_shown);
+        assert!(outcomes.iter().all(|it| it.status <= Verdict::Ok));
+    }
 }

@@ -214,6 +214,62 @@ groups:
           summary: "PostgreSQL has read a corrupted page on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Run primacy doctor on that host."
           manual: /usr/share/primacy/docs/operations/doctor.md
+      - alert: PrimacyConnectionsNearLimit
+        expr: primacy_connections / primacy_connection_limit >= 0.9
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "PostgreSQL uses at least 90% of its connections on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "End idle sessions, or lower the pool sizes."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#too-many-connections
+      - alert: PrimacyConnectionsExhausted
+        expr: primacy_connections >= primacy_connection_limit
+        labels:
+          severity: critical
+        annotations:
+          summary: "PostgreSQL refuses new connections on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "End idle sessions, or lower the pool sizes."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#too-many-connections
+      - alert: PrimacyLockQueue
+        expr: primacy_lock_wait_seconds >= 30 and primacy_lock_waiting_sessions > 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "Sessions have waited 30 seconds for a lock on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Run primacy doctor, which names the blocking session."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#sessions-wait-for-a-lock
+      - alert: PrimacySlotRetainsWal
+        expr: |
+          primacy_slot_retained_bytes >= 2^30
+          and (
+            primacy_slot_retained_bytes >= ignoring (slot) group_left 2 * primacy_max_wal_size_bytes
+            or (primacy_slot_active == 0 and ignoring (slot) patroni_primary == 1)
+          )
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The slot {{ $labels.slot }} retains much WAL on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Start its consumer, or drop the slot."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-slot-retains-wal
+      - alert: PrimacyTransactionIdAge
+        expr: max by (job, scope) (primacy_transaction_id_age) >= 1e9
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.scope }} approaches a transaction ID wraparound"
+          description: "Run primacy doctor, which names the database and the cause."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#transaction-id-wraparound
+      - alert: PrimacyReplayStalled
+        expr: primacy_replay_stalled_seconds >= 60
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.scope }}/{{ $labels.name }} receives WAL, but replays none"
+          description: "End the conflicting queries, or restart its PostgreSQL."
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-standby-does-not-replay
       - alert: PrimacyArchiveFailing
         expr: primacy_archive_error == 1
         for: 5m

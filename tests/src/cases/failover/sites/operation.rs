@@ -75,6 +75,7 @@ pub(crate) fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
     let successor = layout.wait_primary(&east)?;
     ledger.write(&successor)?;
     ensure!(ledger.missing(&successor)?.is_empty());
+    wait_finding(&successor, "east", "the site is down")?;
     wait_metric(&successor, " 0")
 }
 
