@@ -44,16 +44,17 @@ const DEFAULTS: [(&str, &str); 11] = [
 /// PgBouncer has prepared for its clients, so each transaction would prepare them again.
 ///
 /// PgBouncer ignores an error of this query, so an error ends the session. It sends the query from a buffer of 512 bytes.
-///
-/// Before version 18, PostgreSQL does not report that it has reset `search_path`. PgBouncer would take the value from a client's
-/// connection string for still being set, so such a session ends too.
-const RESET: &str = "SET LOCAL exit_on_error=on;RESET SESSION AUTHORIZATION;RESET ROLE;CLOSE ALL;UNLISTEN *;\
-    DISCARD TEMP;DISCARD SEQUENCES;DO $$DECLARE n text:=pg_catalog.current_setting('search_path');BEGIN RESET ALL;\
-    SET LOCAL exit_on_error=on;IF n<>current_setting('search_path')AND current_setting('server_version_num')::int<18e4 THEN \
-    RAISE'search_path was set';END IF;PERFORM pg_advisory_unlock_all()";
+const RESET: &str = "SET LOCAL exit_on_error=on;RESET SESSION AUTHORIZATION;RESET ROLE;CLOSE ALL;UNLISTEN *;DISCARD TEMP;DISCARD SEQUENCES";
 
-/// Removes the statements of SQL's `PREPARE`, and keeps those of the protocol.
-const DEALLOCATE_SQL: &str = "FOR n IN SELECT name FROM pg_prepared_statements WHERE from_sql LOOP EXECUTE format('DEALLOCATE %I',n);END LOOP";
+/// The rest of that query. Its cast fails for the state that ends the session instead:
+///
+/// - Before version 18, PostgreSQL does not report that it has reset `search_path`. PgBouncer would take the value from a client's
+///   connection string for still being set.
+/// - Removing only the statements of SQL's `PREPARE` needs a `DO` block, which would double the cost of each reset.
+const RESET_OR_FAIL: &str = "SELECT pg_catalog.pg_advisory_unlock_all(),CASE \
+    WHEN pg_catalog.current_setting('search_path')<>pg_catalog.set_config('search_path',NULL,false)\
+    AND pg_catalog.current_setting('server_version_num')::int<180000 THEN'search_path was set'\
+    WHEN EXISTS(SELECT FROM pg_catalog.pg_prepared_statement()WHERE from_sql)THEN'PREPARE was used'END::int;RESET ALL";
 
 /// Reads the first key in `path`.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<String> {
@@ -180,8 +181,7 @@ primacy_pause = port=1
         }
         values.extend(pooler.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
         let tracks_statements = values.get("max_prepared_statements").is_some_and(|count| count != "0");
-        let deallocate = if tracks_statements { DEALLOCATE_SQL } else { "DEALLOCATE ALL" };
-        values.entry("server_reset_query").or_insert(reset_query(deallocate));
+        values.entry("server_reset_query").or_insert(reset_query(tracks_statements));
         values.extend([
             ("admin_users", self.admin.username.clone()),
             ("auth_file", ROLES_FILE.to_owned()),
@@ -210,8 +210,9 @@ primacy_pause = port=1
     }
 }
 
-fn reset_query(deallocate: &str) -> String {
-    format!("{RESET};{deallocate};END$$")
+fn reset_query(tracks_statements: bool) -> String {
+    let deallocate = if tracks_statements { "" } else { "DEALLOCATE ALL;" };
+    format!("{RESET};{deallocate}{RESET_OR_FAIL}")
 }
 
 /// A path as a value in a connection string.
@@ -240,6 +241,6 @@ mod tests {
     #[test]
     fn the_reset_query_fits_into_pgbouncers_buffer() {
         let header_and_terminator = 6;
-        assert!(reset_query(DEALLOCATE_SQL).len() + header_and_terminator <= 512);
+        assert!(reset_query(false).len() + header_and_terminator <= 512);
     }
 }

@@ -7,7 +7,7 @@ use crate::application::PoolerHost;
 use crate::cases::harness::{Cluster, TIMEOUT};
 
 /// A statement that leaves state, and a condition that holds without it.
-const STATES: [(&str, &str); 9] = [
+const STATES: [(&str, &str); 8] = [
     ("SET app.tenant = 'acme'", "coalesce(current_setting('app.tenant', true), '') = ''"),
     ("SET default_transaction_read_only = on", "current_setting('transaction_read_only') = 'off'"),
     ("SET ROLE tenant", "current_user = 'app'"),
@@ -15,7 +15,6 @@ const STATES: [(&str, &str); 9] = [
     ("SELECT pg_advisory_lock(1)", "NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')"),
     ("LISTEN news", "NOT EXISTS (SELECT pg_listening_channels())"),
     ("DECLARE held CURSOR WITH HOLD FOR SELECT 1", "NOT EXISTS (TABLE pg_cursors)"),
-    (r#"PREPARE "a ""b" AS SELECT 1"#, "NOT EXISTS (SELECT FROM pg_prepared_statements WHERE from_sql)"),
     ("SELECT nextval('counter')", "NOT has_currval()"),
 ];
 
@@ -40,6 +39,9 @@ pub(crate) fn ends_with_the_transaction(cluster: &Cluster) -> Result<()> {
     ensure!(host.sql("", "SHOW TimeZone")? != zone, "the next client has that time zone");
     check_prepared_statements(&host)?;
     ensure!(host.sql("", "SELECT pg_backend_pid()")? == session, "the server session was not reused");
+    host.sql("", "PREPARE private AS SELECT 1")?;
+    let prepared = host.sql("", "SELECT count(*) FROM pg_prepared_statements WHERE from_sql")?;
+    ensure!(prepared == "0", "the next client sees PREPARE");
     check_search_path(&host)
 }
 
