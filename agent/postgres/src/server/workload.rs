@@ -96,7 +96,8 @@ pub struct Horizon {
     pub age: u64,
 }
 
-/// `pg_locks` is read only while a session waits, because that locks all partitions of the lock table.
+/// `pg_locks` is read only while a session waits, because that locks all partitions of the lock table. Every snapshot is as old as
+/// the oldest open transaction, so that transaction is named first.
 const QUERY: &str = "\
 WITH RECURSIVE sessions AS (
   SELECT * FROM pg_catalog.pg_stat_activity
@@ -119,10 +120,11 @@ WITH RECURSIVE sessions AS (
   SELECT datname, age(datfrozenxid), current_setting('autovacuum_freeze_max_age')::int FROM pg_catalog.pg_database
   UNION ALL SELECT datname, mxid_age(datminmxid), current_setting('autovacuum_multixact_freeze_max_age')::int
     FROM pg_catalog.pg_database
-), horizons(holder, age) AS (
-  SELECT 'session ' || pid, greatest(age(backend_xid), age(backend_xmin)) FROM sessions
-  UNION ALL SELECT 'prepared transaction ' || quote_literal(gid), age(transaction) FROM pg_catalog.pg_prepared_xacts
-  UNION ALL SELECT 'slot ' || slot_name, greatest(age(xmin), age(catalog_xmin)) FROM pg_catalog.pg_replication_slots
+), horizons(holder, age, is_snapshot) AS (
+  SELECT 'session ' || pid, age(backend_xid), false FROM sessions
+  UNION ALL SELECT 'session ' || pid, age(backend_xmin), true FROM sessions
+  UNION ALL SELECT 'prepared transaction ' || quote_literal(gid), age(transaction), false FROM pg_catalog.pg_prepared_xacts
+  UNION ALL SELECT 'slot ' || slot_name, greatest(age(xmin), age(catalog_xmin)), true FROM pg_catalog.pg_replication_slots
 )
 SELECT json_build_object(
   'connections', (SELECT count(*) FROM sessions WHERE backend_type = 'client backend'),
@@ -136,7 +138,7 @@ SELECT json_build_object(
   'slots', (SELECT coalesce(json_agg(slots), '[]') FROM slots),
   'max_wal_bytes', pg_size_bytes(current_setting('max_wal_size')),
   'oldest', (SELECT to_json(ages) FROM ages ORDER BY age DESC LIMIT 1),
-  'horizon', (SELECT to_json(horizons) FROM horizons WHERE age > 0 ORDER BY age DESC LIMIT 1))";
+  'horizon', (SELECT to_json(horizons) FROM horizons WHERE age > 0 ORDER BY age DESC, is_snapshot LIMIT 1))";
 
 impl Postgres {
     /// # Errors

@@ -77,6 +77,10 @@ fn with_password(cluster: &Cluster) {
     );
 }
 
+fn open_rest_api(node: &Node) {
+    node.configure(json!({ "restapi": { "authentication": null, "allowlist": ["0.0.0.0/0"] } }));
+}
+
 /// The cluster of the quick start has no finding on any host, and then reports mistakes in files and the loss of its witness.
 fn fresh(cluster: &Cluster) -> Result<()> {
     let [first, second, witness] = cluster.nodes();
@@ -162,9 +166,9 @@ fn crash_handling(cluster: &Cluster) -> Result<()> {
 fn cluster_findings(cluster: &Cluster) -> Result<()> {
     packages::install_for(&[Requirement { package: "faketime", program: "faketime" }])?;
     with_password(cluster);
-    cluster.nodes::<2>()[1].configure(json!({ "restapi": { "authentication": null } }));
+    open_rest_api(&cluster.nodes::<2>()[1]);
     let [first, second] = cluster.start()?;
-    let is_warned = |node: &Node| node.log().contains("the REST API is unauthenticated");
+    let is_warned = |node: &Node| node.log().contains("restapi.allowlist admits every address");
     ensure!(is_warned(&second) && !is_warned(&first), "the warning at the start is on the wrong member");
     first.cli(&["edit-config", "--force", "-p", "shared_buffers=40MB"])?.checked()?;
     first.cli(&["pause", "--reason", "new disks"])?.checked()?;
@@ -295,6 +299,7 @@ fn unchecked_switchover(cluster: &Cluster) -> Result<()> {
 
 /// A slow or frozen component makes its checks fail or unknown, and the others still run.
 fn outages(cluster: &Cluster) -> Result<()> {
+    open_rest_api(&cluster.nodes::<2>()[1]);
     let [first, second] = cluster.start()?;
     cluster.wait_electable(&[&second])?;
     let (from, to) = (Peer::Only(CLIENT), Peer::Only(second.host));
