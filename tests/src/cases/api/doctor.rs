@@ -203,7 +203,7 @@ fn cluster_findings(cluster: &Cluster) -> Result<()> {
         &first,
         &[("warning cluster.members h2", "down"), ("warning cluster.redundancy", "no streaming")],
     )?;
-    expect_none(&first, &format!("{LAB},cluster.redundancy,all:h2"))?;
+    expect_none(&first, &format!("{LAB},cluster.redundancy,cluster.replication,all:h2"))?;
     first.cli(&["forget", "h2"])?.checked()?;
     expect_none(&first, &format!("{LAB},cluster.redundancy"))?;
     std::fs::remove_file(second.data().join("global/pg_control"))?;
